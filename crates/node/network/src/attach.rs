@@ -58,7 +58,7 @@ impl Network {
         let bridge_mac = links::mac(ranges.first().map_or(ips[0], |range| gateway(*range)));
         let pod_mac = links::mac(ips[0]);
         for ip in ips {
-            let Some(range) = ranges.iter().find(|range| range.contains(ip)) else { continue };
+            let range = ranges.iter().find(|range| range.contains(ip)).ok_or(Error::PodCidrChanged)?;
             let via = gateway(*range);
             links::add_address(&pod, eth0, IpNet::from(*ip)).await?;
             links::add_route(&pod, links::route(IpNet::from(via), None, Some(eth0)), "to gateway").await?;

@@ -9,6 +9,9 @@ pub enum Error {
     /// The node has no pod CIDR yet. Retry: it arrives with the Node object.
     #[error("network is not ready: this node has no pod CIDR yet")]
     NoPodCidr,
+    /// The address of a pod that was being attached is of the previous pod CIDR. Retry.
+    #[error("the node's pod CIDR has just changed")]
+    PodCidrChanged,
     /// The pod CIDR is exhausted.
     #[error("no free address in {0}")]
     Exhausted(ipnet::IpNet),
@@ -176,7 +179,7 @@ impl From<Error> for isopod_cri::Error {
     fn from(error: Error) -> Self {
         let text = error.report();
         match error {
-            Error::NoPodCidr | Error::NoCniConfig(_) => Self::unavailable(text),
+            Error::NoPodCidr | Error::PodCidrChanged | Error::NoCniConfig(_) => Self::unavailable(text),
             Error::Exhausted(_) => Self::resource_exhausted(text),
             Error::BadCidr(..) | Error::Bandwidth { .. } => Self::invalid_argument(text),
             Error::HostPortTaken { .. } => Self::already_exists(text),

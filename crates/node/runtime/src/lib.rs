@@ -41,6 +41,7 @@ mod shutdown;
 mod snapshot;
 mod snapshotter;
 mod spec;
+mod starting;
 mod status;
 mod stop_signal;
 mod streams;

@@ -25,6 +25,7 @@ use crate::record::{ContainerRecord, SandboxRecord, bundles, make_bundles, save}
 use crate::selinux;
 use crate::snapshotter::Snapshotter;
 use crate::spec::Node;
+use crate::starting::StartingSandboxes;
 use crate::streams::Processes;
 use crate::usage::CpuSample;
 
@@ -91,6 +92,7 @@ pub(crate) struct Inner {
     pub(crate) launcher: Launcher,
     pub(crate) sandboxes: RwLock<HashMap<String, Arc<Sandbox>>>,
     pub(crate) containers: RwLock<HashMap<String, Arc<Container>>>,
+    pub(crate) starting: StartingSandboxes,
     pub(crate) sandbox_names: PendingNames,
     pub(crate) container_names: PendingNames,
     /// Boxed, since the channel allocates all its slots at the start.
@@ -179,6 +181,7 @@ impl Runtime {
                 launcher: Launcher::default(),
                 sandboxes: RwLock::default(),
                 containers: RwLock::default(),
+                starting: StartingSandboxes::default(),
                 sandbox_names: PendingNames::default(),
                 container_names: PendingNames::default(),
                 events: broadcast::channel(EVENTS_MAX).0,

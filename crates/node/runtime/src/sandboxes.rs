@@ -57,6 +57,7 @@ impl Inner {
             self.check_user_namespace(&modes).await?;
         }
         let id = new_id();
+        let _starting = self.starting.begin(&id).await;
         let _reservation = self.sandbox_names.reserve("sandbox", name, &id, |name| {
             let all = self.sandboxes.read();
             let owner = all.values().find(|other| names::of_sandbox(&other.config).as_deref() == Some(name));
@@ -189,6 +190,7 @@ impl Inner {
 
     /// Stops all processes in the sandbox and tears down its network. Idempotent.
     pub(crate) async fn stop_sandbox(self: &Arc<Self>, id: &str) -> Result<(), Error> {
+        self.starting.wait(id).await;
         let sandbox = match self.sandbox(id) {
             Err(Error::NotFound(_)) => return Ok(()),
             other => other?,

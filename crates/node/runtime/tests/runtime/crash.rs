@@ -207,3 +207,41 @@ async fn a_failed_sandbox_stays_until_its_network_is_released() {
         assert_eq!(std::fs::read_dir(node.dir.path().join(sub)).unwrap().count(), 0, "{sub}");
     }
 }
+
+/// A network that tells the ID of the sandbox that it attaches, and finishes when it is told to.
+struct SlowNetwork {
+    attaching: tokio::sync::watch::Sender<String>,
+    finish: tokio::sync::Notify,
+}
+
+#[async_trait::async_trait]
+impl PodNetwork for SlowNetwork {
+    async fn attach(&self, request: PodNetworkRequest) -> Result<Vec<std::net::IpAddr>, Error> {
+        self.attaching.send_replace(request.sandbox_id);
+        self.finish.notified().await;
+        Ok(Vec::new())
+    }
+
+    async fn detach(&self, _: PodNetworkRequest) -> Result<(), Error> {
+        Ok(())
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sandbox_that_is_stopped_while_it_starts_ends_not_ready() {
+    let (attaching, mut id) = tokio::sync::watch::channel(String::new());
+    let network = Arc::new(SlowNetwork { attaching, finish: tokio::sync::Notify::new() });
+    let node = Node::open(|config| config.network = network.clone()).await;
+    let request = RunPodSandboxRequest { config: Some(node.sandbox("pod")), runtime_handler: String::new() };
+    let stop = async {
+        let pod_sandbox_id = id.wait_for(|id| !id.is_empty()).await.unwrap().clone();
+        let mut stop = node.runtime.stop_pod_sandbox(StopPodSandboxRequest { pod_sandbox_id });
+        let early = tokio::time::timeout(Duration::from_millis(100), &mut stop).await;
+        network.finish.notify_one();
+        assert!(early.is_err(), "the request to stop did not wait for the start");
+        stop.await.unwrap();
+    };
+    tokio::join!(node.runtime.run_pod_sandbox(request), stop).0.unwrap();
+    let listed = node.runtime.list_pod_sandbox(ListPodSandboxRequest::default()).await.unwrap().items;
+    assert_eq!(listed.iter().map(|s| s.state).collect::<Vec<_>>(), [PodSandboxState::SandboxNotready as i32]);
+}
