@@ -23,6 +23,8 @@ const INSIDE: &str = "ISOPOD_TEST_SANDBOX";
 const CAPTURED: &str = "captured";
 /// Names the file in which a debug build reports file system calls on its async runtime.
 const DISK_WAITS: &str = "ISOPOD_TEST_DISK_WAITS";
+/// The lines of a failed test's error that are repeated before its output.
+const ERROR_LINES: usize = 60;
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// Directories with fixed paths in which nodes and container runtimes keep state.
 const PRIVATE_DIRECTORIES: [&str; 6] =
@@ -108,7 +110,10 @@ pub fn run(closure: &str) -> Result<()> {
     let waits = fs::read_to_string(disk_waits.path())?;
     let waits = if waits.is_empty() { waits } else { format!("an async worker waited for a disk:\n{waits}") };
     if !status.success() || !output.contains("test result: ok. 1 passed") {
-        bail!("the test failed in its sandbox ({status}):\n{output}{waits}");
+        // The fixtures' logs come before the error, and CI may show only the start of a long output.
+        let error = output.lines().skip_while(|line| !line.starts_with("Error: ")).take(ERROR_LINES);
+        let error = error.collect::<Vec<_>>().join("\n");
+        bail!("the test failed in its sandbox ({status}):\n{error}\n{waits}--- its output\n{output}");
     }
     ensure!(waits.is_empty(), "{waits}");
     print!("{output}");
