@@ -49,14 +49,18 @@ impl Inventory {
     /// The file is unreadable or corrupt.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
         match std::fs::read(data_dir.join(FILE)) {
-            Ok(bytes) => Ok(serde_json::from_slice(&bytes)?),
+            Ok(bytes) => Ok(isopod_checksummed::json::from_slice(&bytes)?),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error),
         }
     }
 
     pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
-        isopod_atomic_file::write(&data_dir.join(FILE), serde_json::to_vec(self)?, Options::PRIVATE)
+        isopod_atomic_file::write(
+            &data_dir.join(FILE),
+            isopod_checksummed::json::to_vec(self)?,
+            Options::PRIVATE,
+        )
     }
 
     /// The state of each file, by its path below the directory.

@@ -45,11 +45,11 @@ impl Joined {
     /// The file is unreadable or corrupt.
     pub fn read(data_dir: &Path) -> Result<Option<Self>, Error> {
         let path = path(data_dir);
-        match std::fs::read_to_string(&path) {
+        match std::fs::read(&path) {
             Ok(text) => {
                 let corrupt =
                     format!("{} is corrupt: run `isopod rejoin --server URL --token TOKEN`", path.display());
-                let joined: Self = serde_json::from_str(&text).context(corrupt.clone())?;
+                let joined: Self = isopod_checksummed::json::from_slice(&text).context(corrupt.clone())?;
                 let bundles = [&joined.settings.serving_ca, &joined.settings.client_ca];
                 let is_damaged = |pem: &&String| {
                     pem.contains("CERTIFICATE")
@@ -66,8 +66,10 @@ impl Joined {
     }
 
     pub(crate) fn write(&self, data_dir: &Path) -> Result<(), Error> {
-        let (path, text) =
-            (path(data_dir), serde_json::to_vec_pretty(self).context("failed to encode the join state")?);
+        let (path, text) = (
+            path(data_dir),
+            isopod_checksummed::json::to_vec_pretty(self).context("failed to encode the join state")?,
+        );
         isopod_pki::write_private(&path, &text).context(format!("failed to write {}", path.display()))
     }
 

@@ -124,7 +124,8 @@ impl Addresses {
         for entry in entries.into_iter().flatten() {
             let path = entry.map_err(Error::io("read directory", dir))?.path();
             let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
-            let lease = std::fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+            let lease =
+                std::fs::read(&path).ok().and_then(|bytes| isopod_checksummed::json::from_slice(&bytes).ok());
             match (name.parse::<IpAddr>(), lease) {
                 (Ok(ip), Some(lease)) => {
                     leases.insert(ip, lease);
@@ -177,7 +178,7 @@ impl Addresses {
     fn write(&self, ip: IpAddr, lease: &Lease) -> Result<(), Error> {
         let path = self.dir.join(ip.to_string());
         let temporary = self.dir.join(format!(".{ip}.new"));
-        let bytes = serde_json::to_vec(lease).expect("a lease is plain data");
+        let bytes = isopod_checksummed::json::to_vec(lease).expect("a lease is plain data");
         std::fs::create_dir_all(&self.dir).map_err(Error::io("create directory", &self.dir))?;
         std::fs::write(&temporary, bytes).map_err(Error::io("write", &temporary))?;
         let linked = std::fs::hard_link(&temporary, &path);

@@ -11,6 +11,7 @@
 use std::path::{Path, PathBuf};
 
 use isopod_atomic_file::Options;
+use isopod_checksummed::{json, protobuf};
 use isopod_cri::v1::ContainerConfig;
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
@@ -130,7 +131,7 @@ struct Versioned<T> {
 
 /// Writes a record.
 pub(crate) fn save<T: Serialize>(dir: &Path, record: &T) -> Result<(), Error> {
-    let bytes = serde_json::to_vec(&Versioned { version: VERSION, record }).map_err(Error::invalid)?;
+    let bytes = json::to_vec(&Versioned { version: VERSION, record }).map_err(Error::invalid)?;
     let path = dir.join("record.json");
     isopod_atomic_file::write(&path, bytes, Options::VOLATILE).what(|| format!("write {}", path.display()))
 }
@@ -150,7 +151,8 @@ pub(crate) fn sync(dir: &Path) -> Result<(), Error> {
 /// Writes a configuration.
 pub(crate) fn save_config(dir: &Path, config: &impl Message) -> Result<(), Error> {
     let path = dir.join("config.pb");
-    std::fs::write(&path, config.encode_to_vec()).what(|| format!("write {}", path.display()))
+    std::fs::write(&path, protobuf::with_checksum(&config.encode_to_vec()))
+        .what(|| format!("write {}", path.display()))
 }
 
 /// Reads a record and its configuration.
@@ -158,7 +160,7 @@ pub(crate) fn load<T: DeserializeOwned, C: Message + Default>(dir: &Path) -> Res
     let path = dir.join("record.json");
     let bytes = std::fs::read(&path).what(|| format!("read {}", path.display()))?;
     let record: Versioned<T> =
-        serde_json::from_slice(&bytes).map_err(|e| Error::Invalid(format!("{}: {e}", path.display())))?;
+        json::from_slice(&bytes).map_err(|e| Error::Invalid(format!("{}: {e}", path.display())))?;
     if record.version > VERSION {
         return Err(Error::Invalid(format!(
             "{} has format version {}, the newest supported is {VERSION}",
@@ -166,11 +168,14 @@ pub(crate) fn load<T: DeserializeOwned, C: Message + Default>(dir: &Path) -> Res
             record.version
         )));
     }
+    Ok((record.record, load_config(dir)?))
+}
+
+fn load_config<C: Message + Default>(dir: &Path) -> Result<C, Error> {
     let path = dir.join("config.pb");
     let bytes = std::fs::read(&path).what(|| format!("read {}", path.display()))?;
-    let config =
-        C::decode(bytes.as_slice()).map_err(|e| Error::Invalid(format!("{}: {e}", path.display())))?;
-    Ok((record.record, config))
+    let invalid = |e: &dyn std::fmt::Display| Error::Invalid(format!("{}: {e}", path.display()));
+    C::decode(protobuf::verified(&bytes).map_err(|e| invalid(&e))?).map_err(|e| invalid(&e))
 }
 
 /// Writes a container's configuration: in full to its bundle, and without potential secrets to its directory on disk.
@@ -182,9 +187,7 @@ pub(crate) fn save_container(dir: &Path, bundle: &Path, config: &ContainerConfig
 /// Reads a container's record and the most complete configuration that remains.
 pub(crate) fn load_container(dir: &Path, bundle: &Path) -> Result<(ContainerRecord, ContainerConfig), Error> {
     let (record, on_disk) = load(dir)?;
-    let whole = std::fs::read(bundle.join("config.pb")).ok();
-    let whole = whole.and_then(|bytes| ContainerConfig::decode(bytes.as_slice()).ok());
-    Ok((record, whole.unwrap_or(on_disk)))
+    Ok((record, load_config(bundle).unwrap_or(on_disk)))
 }
 
 fn without_secrets(config: &ContainerConfig) -> ContainerConfig {

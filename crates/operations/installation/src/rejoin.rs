@@ -55,12 +55,13 @@ impl Request {
             return Ok(None);
         }
         let bytes = std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
-        serde_json::from_slice(&bytes).with_context(|| format!("{} is corrupt: remove it", path.display()))
+        isopod_checksummed::json::from_slice(&bytes)
+            .with_context(|| format!("{} is corrupt: remove it", path.display()))
     }
 
     /// Leaves the request for the next start.
     pub fn write(&self, data_dir: &Path) -> Result<()> {
-        Ok(isopod_pki::write_private(&path(data_dir), &serde_json::to_vec(self)?)?)
+        Ok(isopod_pki::write_private(&path(data_dir), &isopod_checksummed::json::to_vec(self)?)?)
     }
 
     /// The server and the parsed token.

@@ -130,6 +130,11 @@ fn refuse_lost_keys(data_dir: &Path) -> Result<()> {
     )
 }
 
+/// Whether the directory of a server that uses no external etcd has no store.
+pub fn lacks_store(data_dir: &Path) -> bool {
+    !has_external_store(data_dir) && matches!(isopod_etcd::is_member(&data_dir.join("etcd")), Ok(false))
+}
+
 /// Fails if a single server has run in the directory, and its store is gone. An HA server has another remedy.
 fn refuse_lost_store(data_dir: &Path) -> Result<()> {
     let (store, record) = (data_dir.join("etcd"), data_dir.join(node_record::FILE));

@@ -248,6 +248,9 @@ fn service_account_key(config: &Config) -> Result<(PrivateKey, bool), Error> {
         PublicKey::from_spki(&block.der).is_ok_and(|found| found.to_spki() == key.public().to_spki())
     };
     if made || !read(&public)?.is_some_and(|text| crate::pem::blocks(&text).iter().any(is_key)) {
+        if key.contradicts_itself() {
+            return Err(Error::Corrupt { path, reason: "its private and public keys do not match".into() });
+        }
         if !made {
             tracing::warn!(file = %public.display(), "writing the public key of sa.key again");
         }
@@ -390,9 +393,13 @@ mod tests {
         let config = config(directory.path());
         ensure(&config, now()).expect("first start");
         assert_eq!(missing_keys(&config.directory), Vec::<PathBuf>::new());
-        for (file, is_replaced) in
-            [("dns.crt", true), ("dns.key", true), ("serving-ca.crt", false), ("serving-ca.key", false)]
-        {
+        for (file, is_replaced) in [
+            ("dns.crt", true),
+            ("dns.key", true),
+            ("serving-ca.crt", false),
+            ("serving-ca.key", false),
+            ("sa.key", false),
+        ] {
             let path = config.directory.join(file);
             // The first and the last tenths are the lines around the block.
             for tenth in 2..9 {

@@ -41,8 +41,8 @@ impl Settings {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), Error> {
-        let text = serde_json::to_string_pretty(self).map_err(|error| corrupt(path, &error))?;
-        write_private(path, text.as_bytes())
+        let text = isopod_checksummed::json::to_vec_pretty(self).map_err(|error| corrupt(path, &error))?;
+        write_private(path, &text)
     }
 
     /// Reads a file of them; `None` if there is none.
@@ -50,8 +50,10 @@ impl Settings {
     /// # Errors
     /// The file cannot be read, or holds something else.
     pub fn read(path: &Path) -> Result<Option<Self>, Error> {
-        let text = read_text(path)?;
-        text.map(|text| serde_json::from_str(&text)).transpose().map_err(|error| corrupt(path, &error))
+        let text = read(path)?;
+        text.map(|text| isopod_checksummed::json::from_slice(&text))
+            .transpose()
+            .map_err(|error| corrupt(path, &error))
     }
 }
 

@@ -164,7 +164,7 @@ impl Cni {
 
     fn keep(&self, pod: &PodAttachment) -> Result<(), Error> {
         let path = self.file(&pod.sandbox_id);
-        let bytes = serde_json::to_vec(pod).expect("plain data");
+        let bytes = isopod_checksummed::json::to_vec(pod).expect("plain data");
         // Must survive a power failure: an attachment that is not recorded is never released.
         isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("write", &path))
     }
@@ -255,7 +255,7 @@ impl Cni {
 
 /// Reads a pod's record. An unreadable one was truncated by a machine crash, which also ended its pod.
 fn read(path: &Path) -> Option<PodAttachment> {
-    let pod = std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
+    let pod = std::fs::read(path).ok().and_then(|bytes| isopod_checksummed::json::from_slice(&bytes).ok());
     if pod.is_none() {
         tracing::warn!(file = %path.display(), "removing unreadable CNI attachment record");
         let _ = std::fs::remove_file(path);

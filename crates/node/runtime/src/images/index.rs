@@ -86,7 +86,7 @@ impl Index {
     /// The file's content, in the oldest format version that describes the index.
     pub(super) fn encode(&mut self) -> Result<Vec<u8>, Error> {
         self.version = if self.format == LayerFormat::Overlay { VERSION_OVERLAY } else { VERSION };
-        serde_json::to_vec(self).map_err(Error::invalid)
+        isopod_checksummed::json::to_vec(self).map_err(Error::invalid)
     }
 
     /// The format that the store must keep; `None` if it has no layers.
@@ -226,7 +226,7 @@ impl ImageStore {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Index::default()),
             Err(e) => return Err(e).what(|| format!("read {}", path.display())),
         };
-        let index: Index = serde_json::from_slice(&bytes).map_err(|e| {
+        let index: Index = isopod_checksummed::json::from_slice(&bytes).map_err(|e| {
             Error::Invalid(format!(
                 "image index {} is corrupt, and is replaced at the next start: {e}",
                 path.display()
@@ -264,6 +264,7 @@ impl ImageStore {
     pub(crate) fn busy(&self) -> Result<File, Error> {
         let (file, path) = self.lock_file("busy")?;
         file.lock_shared().what(|| format!("lock {}", path.display()))?;
+        self.forget_missing_layers()?;
         Ok(file)
     }
 

@@ -37,8 +37,8 @@ impl ImageStore {
     fn index_damage(&self) -> Option<String> {
         match std::fs::read(self.index_path()) {
             Ok(bytes) => {
-                let error = serde_json::from_slice::<Index>(&bytes).err()?;
-                let version = serde_json::from_slice(&bytes)
+                let error = isopod_checksummed::json::from_slice::<Index>(&bytes).err()?;
+                let version = isopod_checksummed::json::from_slice(&bytes)
                     .ok()
                     .and_then(|index: serde_json::Value| index["version"].as_u64());
                 version
@@ -78,6 +78,26 @@ impl ImageStore {
             }
         }
         Ok(())
+    }
+
+    /// Removes the layers whose directories were deleted from the index, with their images, so that those are pulled or
+    /// imported again.
+    pub(super) fn forget_missing_layers(&self) -> Result<(), Error> {
+        let is_missing = |dir: u64| matches!(self.layer_path(dir).try_exists(), Ok(false));
+        if !self.index()?.layers.values().any(|layer| is_missing(layer.dir)) {
+            return Ok(());
+        }
+        self.change(|Index { layers, images, .. }| {
+            layers.retain(|_, layer| !is_missing(layer.dir));
+            images.retain(|image| {
+                let is_whole = image.chain_ids.iter().all(|chain| layers.contains_key(chain));
+                if !is_whole {
+                    tracing::warn!(image = image.id, tags = ?image.tags, "removing an image whose layer was deleted");
+                }
+                is_whole
+            });
+            Ok(())
+        })
     }
 
     /// Removes the layers of lost indexes that no container uses any more. The caller holds the index's lock.

@@ -119,6 +119,7 @@ impl ImageStore {
         if store.index()?.complete_names() {
             store.change(|index| Ok(index.complete_names()))?;
         }
+        store.forget_missing_layers()?;
         store.collect_garbage()?;
         if let Some(snapshotter) = snapshotter {
             store.select_format(snapshotter)?;
@@ -184,7 +185,12 @@ impl ImageStore {
 
     /// The directories of the image's layers, top first, in the order that overlayfs expects.
     pub fn layer_dirs(&self, image: &ImageRecord) -> Result<Vec<u64>, Error> {
-        self.layer_numbers(&image.chain_ids)
+        let dirs = self.layer_numbers(&image.chain_ids)?;
+        if dirs.iter().any(|dir| matches!(self.layer_path(*dir).try_exists(), Ok(false))) {
+            self.forget_missing_layers()?;
+            return Err(Error::NotFound(format!("a layer of the image {}", image.id)));
+        }
+        Ok(dirs)
     }
 
     /// Names of the directories of layers by their chain ids, in reverse order.

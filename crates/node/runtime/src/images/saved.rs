@@ -223,8 +223,12 @@ mod tests {
             ("rm images/index.json", "failed to stat"),
             ("rm -r l/1", "failed to stat"),
             ("echo >> images/blobs/sha256/$(ls images/blobs/sha256)", "digest mismatch"),
-            (r#"sed -i 's/"id":"[^"]*"/"id":""/' images/index.json"#, "is not an image ID"),
-            (r#"sed -i 's/"version":[0-9]/"version":99/' images/index.json"#, "format version 99"),
+            ("sed -i s/app/api/ images/index.json", "does not match the checksum"),
+            (r#"sed -i 's/checksum/x/; s/"id":"[^"]*"/"id":""/' images/index.json"#, "is not an image ID"),
+            (
+                r#"sed -i 's/checksum/x/; s/"version":[0-9]/"version":99/' images/index.json"#,
+                "format version 99",
+            ),
         ]
         .into_iter()
         .enumerate()

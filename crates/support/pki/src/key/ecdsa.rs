@@ -129,6 +129,8 @@ pub(super) struct EcdsaKey {
     pub(super) scalar: Vec<u8>,
     /// Uncompressed.
     pub(super) point: Vec<u8>,
+    /// Whether it came with a public key that is not its own.
+    pub(super) contradicts_itself: bool,
     ring: Option<EcdsaKeyPair>,
 }
 
@@ -148,7 +150,9 @@ impl EcdsaKey {
                 (point, pair)
             }
         };
-        Some(Self { curve, scalar, point, ring })
+        // A compressed point is not compared.
+        let contradicts_itself = stated.is_some_and(|stated| stated.len() == point.len() && stated != point);
+        Some(Self { curve, scalar, point, contradicts_itself, ring })
     }
 
     /// Returns a signature of fixed length.

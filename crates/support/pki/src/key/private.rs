@@ -104,6 +104,11 @@ impl PrivateKey {
         &self.public
     }
 
+    /// Whether its file has a public key that does not belong to the private one: one of the two is damaged.
+    pub(crate) fn contradicts_itself(&self) -> bool {
+        matches!(&self.secret, Secret::Ecdsa(key) if key.contradicts_itself)
+    }
+
     /// Signs a message.
     ///
     /// # Errors

@@ -234,7 +234,7 @@ fn an_older_shim_gets_bind_mounts_for_cgroup_v1() {
         let mut pod = Pod::new().await;
         pod.node.runtime.close();
         let path = pod.node.config.root.join("sandboxes").join(&pod.sandbox).join("record.json");
-        let record = fs::read_to_string(&path).unwrap();
+        let record = fs::read_to_string(&path).unwrap().replace("checksum", "unknown");
         fs::write(&path, record.replace(r#","shim_completes_spec":true"#, "")).unwrap();
         pod.node.runtime = isopod_runtime::Runtime::open(pod.node.config.clone()).await.unwrap();
         let id = pod.create(container("main", SLEEP)).await;
@@ -323,7 +323,7 @@ fn a_legacy_shim_gets_a_spec_that_it_understands() {
         let mut pod = Pod::new().await;
         pod.node.runtime.close();
         let path = pod.node.config.root.join("sandboxes").join(&pod.sandbox).join("record.json");
-        let record = fs::read_to_string(&path).unwrap();
+        let record = fs::read_to_string(&path).unwrap().replace("checksum", "unknown");
         fs::write(&path, record.replace(r#","shim_prepares_rootfs":true"#, "")).unwrap();
         pod.node.runtime = isopod_runtime::Runtime::open(pod.node.config.clone()).await.unwrap();
         let id = pod.create(pod.csi_node_plugin()).await;
