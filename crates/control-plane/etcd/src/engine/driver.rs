@@ -99,7 +99,7 @@ impl Driver {
         let _end = ExitGuard { driver, live: &live };
         let mut this = driver.lock();
         // The step that opened the member has written too.
-        if this.member.has_wal_failed() {
+        if this.member.needs_reopening() {
             live.wal_failed.cancel();
         }
         this.update_metrics();
@@ -182,7 +182,7 @@ impl Driver {
             answered += usize::from(handle(shared, live, waiters, &mut lost, output));
         });
         live.step_timer.end();
-        if self.member.has_wal_failed() {
+        if self.member.needs_reopening() {
             live.wal_failed.cancel();
         }
         for peer in lost {

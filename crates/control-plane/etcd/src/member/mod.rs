@@ -317,9 +317,12 @@ impl Member {
         }
     }
 
-    /// Whether the failure is that of a write to the WAL.
-    pub(crate) fn has_wal_failed(&self) -> bool {
-        self.wal.failure().is_some()
+    /// Whether a write to the WAL has failed, and opening the member again may help. It would lose a deleted segment,
+    /// which this process can still read.
+    pub(crate) fn needs_reopening(&self) -> bool {
+        self.wal
+            .failure()
+            .is_some_and(|error| !error.get_ref().is_some_and(|cause| cause.is::<crate::storage::Deleted>()))
     }
 
     /// Whether the disk has no space for what is to be written.

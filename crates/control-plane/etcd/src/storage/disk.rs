@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::direct::Direct;
-use super::{File, Storage};
+use super::{Deleted, File, Storage};
 
 /// A directory, locked against a second process for as long as this value lives.
 #[derive(Debug)]
@@ -102,11 +102,19 @@ impl Storage for DiskStorage {
 struct DiskFile {
     file: fs::File,
     direct: Direct,
+    /// Some FUSE filesystems report no links for any file.
+    had_name: bool,
+}
+
+/// Asks for nothing else: after a query of a file's times, Linux updates its inode with the next write.
+fn has_name(file: &fs::File) -> bool {
+    use rustix::fs::{AtFlags, StatxFlags, statx};
+    !statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK).is_ok_and(|found| found.stx_nlink == 0)
 }
 
 impl DiskFile {
     fn boxed(file: fs::File) -> Box<dyn File> {
-        Box::new(DiskFile { file, direct: Direct::default() })
+        Box::new(DiskFile { had_name: has_name(&file), file, direct: Direct::default() })
     }
 }
 
@@ -174,6 +182,7 @@ impl File for DiskFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_data()
+        self.file.sync_data()?;
+        if self.had_name && !has_name(&self.file) { Err(io::Error::other(Deleted)) } else { Ok(()) }
     }
 }

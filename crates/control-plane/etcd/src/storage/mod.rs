@@ -71,9 +71,14 @@ pub trait File: Send + Sync {
     fn truncate(&mut self, length: u64) -> io::Result<()>;
 
     /// Makes the content durable. After an error, the state of all unsynced writes is unknown, and a retry proves
-    /// nothing: the kernel may have dropped the dirty pages.
+    /// nothing: the kernel may have dropped the dirty pages. A real file that was deleted cannot be made durable.
     fn sync(&mut self) -> io::Result<()>;
 }
+
+/// Another program has deleted a file that is being written.
+#[derive(Debug, thiserror::Error)]
+#[error("the file was deleted: save a snapshot before this process stops, and restore it")]
+pub(crate) struct Deleted;
 
 /// Whether an error says that the disk is full, or the user's quota of it.
 pub(crate) fn is_full(error: &io::Error) -> bool {

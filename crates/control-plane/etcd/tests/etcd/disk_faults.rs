@@ -138,6 +138,19 @@ async fn a_member_whose_files_were_removed_leaves_no_seal() {
     assert_eq!(storage.list().unwrap(), Vec::<String>::new());
 }
 
+#[tokio::test]
+async fn no_write_is_acknowledged_in_a_deleted_wal_and_the_data_stays_readable() {
+    let directory = tempfile::tempdir().unwrap();
+    let storage = Arc::new(isopod_etcd::storage::DiskStorage::open(directory.path()).unwrap());
+    let engine = open_in(storage.clone(), Config::new(directory.path())).unwrap();
+    engine.put(PutRequest::new("a", "1")).await.unwrap();
+    storage.list().unwrap().iter().for_each(|name| storage.remove(name).unwrap());
+    engine.put(PutRequest::new("a", "2")).await.unwrap_err();
+    assert_eq!(value(&engine, "a").await.unwrap(), b"1");
+    assert!(!engine.is_healthy());
+    engine.stop().await;
+}
+
 /// Far longer than the interval between free space checks.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
