@@ -3,6 +3,7 @@
 use crate::{Error, TABLE, firewall, links, overlay, ruleless, wireguard};
 use futures::future::BoxFuture;
 use isopod_netfilter::tables;
+use std::io::ErrorKind;
 use std::path::Path;
 
 /// Removes the tables, firewall rules, links, routes and files of the pod network. Continues after errors and returns
@@ -36,9 +37,12 @@ pub fn purge(state_dir: &Path) -> BoxFuture<'_, Result<(), Error>> {
     })
 }
 
+/// The next start copes with the files on a disk that has turned read-only, as after a power failure.
 fn removed(result: std::io::Result<()>, path: &Path) -> Result<(), Error> {
     match result {
-        Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::io("remove", path)(e)),
+        Err(e) if !matches!(e.kind(), ErrorKind::NotFound | ErrorKind::ReadOnlyFilesystem) => {
+            Err(Error::io("remove", path)(e))
+        }
         _ => Ok(()),
     }
 }

@@ -13,9 +13,12 @@ use tokio::net::UnixStream;
 use crate::error::{Context, Error};
 use crate::shim::protocol::{Call, Exec, Exit, Reply, Request, Start, State, Streams, VERSION};
 use crate::shim::protocol::{SETUP, SOCKET, decode, encode, receive, send};
+use crate::shim_process::ask_to_listen;
 
 /// The deadline of a call that starts no process. The longest is the shutdown, in which a shim waits 5 s for its children.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a shim may take to create its socket again.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The deadline for starting a process, which is the kubelet's default for any call.
 pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -46,13 +49,32 @@ impl ShimClient {
         file.is_ok_and(|file| matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
     }
 
+    /// A cleaner of old files may have deleted the socket.
+    async fn connect(&self, address: &str) -> std::io::Result<UnixStream> {
+        let is_missing = |result: &std::io::Result<_>| {
+            result.as_ref().is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound)
+        };
+        let mut connected = UnixStream::connect(address).await;
+        let ask = |dir: PathBuf| isopod_blocking::future(async move { ask_to_listen(&dir) });
+        if is_missing(&connected) && ask(self.dir.clone()).await {
+            tracing::warn!(dir = %self.dir.display(), "asking a shim to create its deleted socket again");
+            let deadline = tokio::time::Instant::now() + LISTEN_TIMEOUT;
+            // The socket refuses connections between its creation and the call to listen.
+            while connected.is_err() && tokio::time::Instant::now() < deadline {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+                connected = UnixStream::connect(address).await;
+            }
+        }
+        connected
+    }
+
     async fn request(&self, call: Call, fds: &[RawFd]) -> Result<Replies, Error> {
         let what = || format!("reach the shim in {}", self.dir.display());
         // Going through a file descriptor keeps the socket address short, however long the state directory's path is.
         let path = self.dir.clone();
         let dir = isopod_blocking::future(async { std::fs::File::open(path) }).await.what(what)?;
         let address = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
-        let socket = UnixStream::connect(address).await.what(what)?;
+        let socket = self.connect(&address).await.what(what)?;
         let bytes = encode(&Request { version: VERSION, call });
         let mut sent = 0;
         while sent < bytes.len() {

@@ -61,7 +61,8 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
     for dir in directories(&root.join("containers")).unwrap_or_default() {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
             if !FILES.iter().any(|name| entry.file_name() == *name) {
-                remove_tree(&entry.path())?;
+                // A failed disk must be unmounted to be repaired. The files go with the container, as after a power failure.
+                remove_tree(&entry.path()).unwrap_or_else(|e| tracing::warn!("{e}"));
             }
         }
     }

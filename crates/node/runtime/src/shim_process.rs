@@ -31,6 +31,18 @@ fn shim_pid(root: &Path, dir: &Path) -> Option<i32> {
     recorded_pid(root, dir).filter(|pid| works_in(*pid, dir))
 }
 
+/// Tells the shim that has the directory `dir` to create its socket again, and returns whether it runs.
+pub(crate) fn ask_to_listen(dir: &Path) -> bool {
+    let pid = pid_in_file(dir).filter(|pid| *pid > 1 && works_in(*pid, dir));
+    pid.is_some_and(|pid| {
+        nix::sys::signal::kill(Pid::from_raw(pid), crate::shim::protocol::LISTEN_SIGNAL).is_ok()
+    })
+}
+
+fn pid_in_file(dir: &Path) -> Option<i32> {
+    std::fs::read_to_string(dir.join(PID_FILE)).ok()?.trim().parse().ok()
+}
+
 /// Stops the shim that has the directory `dir`, if it runs. One that does not answer is killed.
 pub(crate) async fn stop_shim(root: &Path, dir: &Path) {
     match ShimClient::new(dir).shutdown().await {
@@ -38,6 +50,10 @@ pub(crate) async fn stop_shim(root: &Path, dir: &Path) {
         Err(e @ Error::Timeout(_)) => {
             tracing::warn!("killing a stuck shim: {e}");
             // One that has just exited needs no signal.
+            let _ = shim_pid(root, dir).map(|pid| killpg(Pid::from_raw(pid), Signal::SIGKILL));
+        }
+        Err(Error::Io { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => {
+            // If it runs, its socket was deleted, and nothing can ask it to stop.
             let _ = shim_pid(root, dir).map(|pid| killpg(Pid::from_raw(pid), Signal::SIGKILL));
         }
         Err(e) => tracing::debug!(dir = %dir.display(), "shim has already exited: {e}"),
@@ -60,8 +76,7 @@ pub(crate) fn kill_shims(root: &Path, state: &Path) {
 
 /// The sandbox record covers running shims of a release that wrote no PID file.
 fn recorded_pid(root: &Path, dir: &Path) -> Option<i32> {
-    let own = std::fs::read_to_string(dir.join(PID_FILE)).ok().and_then(|text| text.trim().parse().ok());
-    let pid = own.or_else(|| {
+    let pid = pid_in_file(dir).or_else(|| {
         let sandbox = root.join("sandboxes").join(dir.file_name()?);
         load::<SandboxRecord, PodSandboxConfig>(&sandbox).ok().map(|(record, _)| record.shim_pid)
     })?;

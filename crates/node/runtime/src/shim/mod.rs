@@ -80,6 +80,16 @@ fn start(dir: &Path) -> Result<(), ShimError> {
     dir.map_or(Ok(()), |dir| run(&dir, cgroups?, left))
 }
 
+/// Creates the socket in the current directory, for root alone. It fails if the socket exists.
+fn listen() -> Result<UnixListener, ShimError> {
+    let usual = nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
+    let listener = UnixListener::bind(SOCKET);
+    nix::sys::stat::umask(usual);
+    let listener = listener.failed_to("listen on the shim socket")?;
+    listener.set_nonblocking(true).failed_to("make the shim socket non-blocking")?;
+    Ok(listener)
+}
+
 /// `in_service` is why the process is still in the server's cgroup.
 fn run(dir: &Path, cgroups: Cgroups, in_service: Option<crate::Error>) -> Result<(), ShimError> {
     let path = dir.join(SETUP);
@@ -93,9 +103,9 @@ fn run(dir: &Path, cgroups: Cgroups, in_service: Option<crate::Error>) -> Result
     }
     sandbox::prepare(&setup)?;
     let _ = std::fs::remove_file(SOCKET);
-    let listener = UnixListener::bind(SOCKET).failed_to("listen on the shim socket")?;
     // Containers set their own umask; the shim creates files for them with explicit modes.
     nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o022));
+    let listener = listen()?;
     sandbox::daemonize()?;
     nix::sys::prctl::set_child_subreaper(true).failed_to("become a subreaper")?;
     std::fs::write(PID_FILE, std::process::id().to_string()).failed_to(format_args!("write {PID_FILE}"))?;

@@ -28,6 +28,8 @@ pub(crate) const FDS_MAX: usize = 3;
 pub(crate) const CGROUP: &str = "/isopod-shim";
 /// Name of a shim's socket in its directory.
 pub(crate) const SOCKET: &str = "shim.sock";
+/// Tells a shim to create its socket again, if that was deleted. A shim of an older release ignores it.
+pub(crate) const LISTEN_SIGNAL: nix::sys::signal::Signal = nix::sys::signal::Signal::SIGURG;
 /// Name of the file in a shim's directory that holds its process ID.
 pub(crate) const PID_FILE: &str = "shim.pid";
 /// Name of the file in a shim's directory that holds its [`Setup`].

@@ -21,7 +21,7 @@ use super::exec::{Target, exec};
 use super::external;
 use super::gvisor::Runsc;
 use super::logs::{Log, Stream};
-use super::protocol::{Call, Exec, Exit, Reply, Request, Start, Streams, VERSION, receive};
+use super::protocol::{Call, Exec, Exit, LISTEN_SIGNAL, Reply, Request, Start, Streams, VERSION, receive};
 use crate::cgroup::{Cgroups, pause};
 
 /// Limit on unclaimed exit statuses; an exit may be seen before the report that names the process.
@@ -84,10 +84,10 @@ impl Shim {
         cgroups: Cgroups,
         pause: Option<Pid>,
     ) -> Result<Self, ShimError> {
-        listener.set_nonblocking(true).failed_to("make the shim socket non-blocking")?;
         let mut mask = SigSet::empty();
         mask.add(Signal::SIGCHLD);
         mask.add(Signal::SIGTERM);
+        mask.add(LISTEN_SIGNAL);
         mask.thread_block().failed_to("block signals")?;
         let signals = SignalFd::with_flags(&mask, SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC)
             .failed_to("receive signals")?;
@@ -487,6 +487,11 @@ impl Shim {
         while let Ok(Some(info)) = self.signals.read_signal() {
             if info.ssi_signo == Signal::SIGCHLD as u32 {
                 self.reap();
+            } else if info.ssi_signo == LISTEN_SIGNAL as u32 {
+                // Several calls may ask at once.
+                if let Ok(listener) = super::listen() {
+                    self.listener = listener;
+                }
             } else if info.ssi_pid == 1 && self.down_by.is_none() {
                 self.begin_host_shutdown();
             }

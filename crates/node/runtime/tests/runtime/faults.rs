@@ -85,6 +85,26 @@ async fn a_damaged_image_is_repaired_by_removing_and_importing_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_image_whose_layers_were_deleted_is_forgotten_and_can_be_imported_again() {
+    let mut node = Node::new().await;
+    let images = node.runtime.images().clone();
+    let delete =
+        || entries(images.layers_root()).iter().for_each(|layer| std::fs::remove_dir_all(layer).unwrap());
+    delete();
+    images.layer_dirs(&images.find(IMAGE).unwrap().unwrap()).unwrap_err();
+    assert_eq!(images.list().unwrap(), [], "after its use");
+    import(&node);
+    delete();
+    reopen(&mut node).await;
+    assert_eq!(images.list().unwrap(), [], "after a start");
+    import(&node);
+    delete();
+    import(&node);
+    let (_, repaired) = run(&node, "repaired", "test -s /etc/second").await;
+    assert_eq!(node.wait_exit(&repaired).await.exit_code, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_stuck_shim_delays_neither_the_start_nor_other_pods_and_is_adopted_when_it_resumes() {
     let mut node = Node::new().await;
     let (_, stuck) = run(&node, "stuck", "exec sleep 1000").await;
@@ -101,4 +121,12 @@ async fn a_stuck_shim_delays_neither_the_start_nor_other_pods_and_is_adopted_whe
         .await
         .unwrap();
     assert_eq!(node.wait_exit(&stuck).await.exit_code, 137);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shim_creates_its_deleted_socket_again() {
+    let node = Node::new().await;
+    let (sandbox, id) = run(&node, "cleaned", "exec sleep 1000").await;
+    std::fs::remove_file(node.config.state.join("s").join(sandbox).join("shim.sock")).unwrap();
+    assert_eq!(node.exec(&id, "grep SigBlk /proc/1/status").await.0, "SigBlk:\t0000000000000000\n");
 }
