@@ -1,7 +1,7 @@
 //! Notices when another program changes the nftables ruleset, as `nft flush ruleset` or a firewall's reload does.
 //!
-//! A [`Monitor`] waits for the kernel's notifications, which do not say who made a change. The owner of a table
-//! therefore asks [`OwnTables`] whether its rules are still the ones that it wrote.
+//! A [`Monitor`] waits for the kernel's notifications, which can be lost and do not always show who made a change. Unless
+//! they do, the owner of a table asks [`OwnTables`] whether its rules are still the ones that it wrote.
 
 use crate::netlink::{Netlink, NetlinkError};
 use crate::ruleset::{self, Family, TABLE_NAME};
@@ -21,6 +21,8 @@ const GROUP: u32 = 7;
 // The message types of linux/netfilter/nf_tables.h, for tables, chains and rules.
 const CREATIONS: [u16; 3] = [0, 3, 6];
 const DELETIONS: [u16; 6] = [2, 5, 8, 26, 27, 28];
+/// The update of a table, which can make it dormant, and the deletions of sets and of their elements.
+const OTHER_EDITS: [u16; 5] = [0, 11, 14, 29, 30];
 
 /// The names of all of isopod's tables start with this.
 pub const OWN_PREFIX: &str = "isopod-";
@@ -37,21 +39,40 @@ const READS_MAX: usize = 256;
 /// The changes that a [`Monitor`] reports.
 #[derive(Debug, Clone, Copy)]
 pub enum Scope {
-    /// Deletions of a table with this name, or of its chains or rules.
+    /// Deletions of a table with this name or of anything in it, and changes of its flags.
     Deletions(&'static str),
     /// Any change to the tables, chains and rules of other programs.
     ForeignTables,
 }
 
+/// What a [`Monitor`] has seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Change {
+    /// Something may have changed.
+    Possible,
+    /// Another process has edited the table of [`Scope::Deletions`].
+    ByOtherProcess,
+}
+
+/// A process's first socket has its PID as the port ID, and its other sockets have negative ones.
+fn is_of_other_process(message: &Message<'_>) -> bool {
+    i32::try_from(message.port).is_ok_and(|port| port > 0) && message.port != std::process::id()
+}
+
 impl Scope {
-    fn covers(self, message: &Message<'_>) -> bool {
+    fn change(self, message: &Message<'_>) -> Option<Change> {
         let kind = message.kind & 0xff;
         let table = || ruleset::text(message.attributes(), TABLE_NAME);
+        let is_deletion = DELETIONS.contains(&kind);
         match self {
-            Self::Deletions(name) => DELETIONS.contains(&kind) && table() == name,
-            Self::ForeignTables => {
-                (DELETIONS.contains(&kind) || CREATIONS.contains(&kind)) && !table().starts_with(OWN_PREFIX)
+            Self::Deletions(name) if is_of_other_process(message) => {
+                ((is_deletion || OTHER_EDITS.contains(&kind)) && table() == name)
+                    .then_some(Change::ByOtherProcess)
             }
+            Self::Deletions(name) => (is_deletion && table() == name).then_some(Change::Possible),
+            Self::ForeignTables => ((is_deletion || CREATIONS.contains(&kind))
+                && !table().starts_with(OWN_PREFIX))
+            .then_some(Change::Possible),
         }
     }
 }
@@ -73,25 +94,27 @@ impl Monitor {
         Self { socket: subscribe().ok(), scope, due: None }
     }
 
-    /// Waits for a change. May also return without one, if notifications were lost. Cancel safe.
-    pub async fn changed(&mut self) {
+    /// Waits for a change. Cancel safe.
+    pub async fn changed(&mut self) -> Change {
         let Some(socket) = &self.socket else { return std::future::pending().await };
         while socket.readable().await.is_ok() {
             tokio::time::sleep_until(*self.due.get_or_insert_with(|| Instant::now() + SETTLE)).await;
             self.due = None;
-            let (mut is_changed, mut buffer) = (false, vec![0; RECEIVE_BYTES]);
+            let (mut change, mut buffer) = (None, vec![0; RECEIVE_BYTES]);
             for _ in 0..READS_MAX {
                 match socket.try_read(&mut buffer) {
                     Ok(bytes) => {
-                        is_changed |= wire::messages(&buffer[..bytes]).any(|one| self.scope.covers(&one))
+                        change = change.max(
+                            wire::messages(&buffer[..bytes]).filter_map(|one| self.scope.change(&one)).max(),
+                        );
                     }
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                     // The socket has overflowed.
-                    Err(_) => is_changed = true,
+                    Err(_) => change = change.max(Some(Change::Possible)),
                 }
             }
-            if is_changed {
-                return;
+            if let Some(change) = change {
+                return change;
             }
         }
         std::future::pending().await
@@ -130,6 +153,13 @@ impl OwnTables {
         self.written = self.read(netlink).await.unwrap_or_default();
     }
 
+    /// After an edit by another process, the tables count as damaged until they are created again.
+    pub fn note(&mut self, change: Change) {
+        if change == Change::ByOtherProcess {
+            self.written.clear();
+        }
+    }
+
     /// False if a table was deleted, flushed, or replaced, for example by an outdated copy from a saved ruleset.
     /// Also false if they cannot be listed, since no second notification would follow.
     pub async fn are_intact(&self, netlink: &mut Netlink) -> bool {
@@ -153,21 +183,29 @@ mod tests {
 
     const TABLE: &str = "add table ip isopod-t\n\
         add chain ip isopod-t in { type filter hook input priority 0 ; }\n\
-        add rule ip isopod-t in counter\n";
+        add rule ip isopod-t in counter\n\
+        add rule ip isopod-t in accept\n\
+        add set ip isopod-t s { type ipv4_addr ; elements = { 192.0.2.1 } ; }\n";
 
     /// In a network namespace, which needs root.
     #[test]
     fn external_flush_of_own_tables_is_notified_and_detected() {
         let test = async || {
-            let (mut monitor, mut netlink) =
-                (Monitor::open(Scope::Deletions("isopod-t")), Netlink::default());
-            let mut own = OwnTables::new("isopod-t");
-            for damage in ["flush ruleset", &format!("flush ruleset\n{TABLE}"), "flush table ip isopod-t"] {
-                nft::load(TABLE);
+            let (mut netlink, mut own) = (Netlink::default(), OwnTables::new("isopod-t"));
+            for damage in [
+                "flush ruleset",
+                &format!("flush ruleset\n{TABLE}"),
+                "flush table ip isopod-t",
+                "flush set ip isopod-t s",
+                "delete rule ip isopod-t in handle 3",
+                "add table ip isopod-t { flags dormant ; }",
+            ] {
+                nft::load(&format!("flush ruleset\n{TABLE}"));
                 own.record(&mut netlink).await;
                 assert!(own.are_intact(&mut netlink).await);
+                let mut monitor = Monitor::open(Scope::Deletions("isopod-t"));
                 nft::load(damage);
-                tokio::time::timeout(Duration::from_secs(60), monitor.changed()).await.unwrap();
+                own.note(tokio::time::timeout(Duration::from_secs(60), monitor.changed()).await.unwrap());
                 assert!(!own.are_intact(&mut netlink).await, "{damage}");
             }
         };

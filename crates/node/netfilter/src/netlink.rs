@@ -252,7 +252,7 @@ mod tests {
             body
         };
         let read = |body: &[u8]| {
-            let refused = refusal(&Message { kind: ERROR, flags: 0, sequence: 7, body });
+            let refused = refusal(&Message { kind: ERROR, flags: 0, sequence: 7, port: 0, body });
             refused.map(|r| (r.sequence, r.is_not_found(), r.to_string()))
         };
         assert_eq!(read(&answer(0, "")), None);

@@ -76,6 +76,13 @@ impl Enforcer {
         }
     }
 
+    /// Tells the next [`check`](Self::check) of a change in the kernel.
+    pub(crate) fn note(&mut self, change: isopod_netfilter::monitor::Change) {
+        if let Self::Nftables(_, tables) = self {
+            tables.note(change);
+        }
+    }
+
     /// Whether the rules still exist. If not, the next [`sync`](Self::sync) does a full resync.
     pub(crate) async fn check(&mut self, rules: &mut Ruleset) -> bool {
         let Self::Nftables(kernel, tables) = self else { return true };

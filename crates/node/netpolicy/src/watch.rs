@@ -213,7 +213,10 @@ pub(crate) async fn run(
         }
         let mut is_suspect = false;
         tokio::select! {
-            () = deletions.changed() => is_suspect = true,
+            change = deletions.changed() => {
+                enforcer.note(change);
+                is_suspect = true;
+            }
             () = shared.wake.notified() => tokio::time::sleep(SYNC_INTERVAL_MIN).await,
             () = tokio::time::sleep_until(next) => {}
         }

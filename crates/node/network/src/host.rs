@@ -45,16 +45,21 @@ pub fn addresses() -> Result<Vec<HostAddress>, Error> {
     let messages = dump_addresses().map_err(Error::io("list", "IP addresses"))?;
     let with_link = |message: &AddressMessage| {
         let net = net_of(message)?;
-        let link = nix::net::if_::if_indextoname(message.header.index).ok()?.into_string().ok()?;
+        let link = match nix::net::if_::if_indextoname(message.header.index) {
+            Ok(name) => name.into_string().ok()?,
+            // The link was deleted meanwhile.
+            Err(nix::Error::ENXIO | nix::Error::ENODEV) => return None,
+            Err(errno) => return Some(Err(Error::io("list", "IP addresses")(errno.into()))),
+        };
         let mut unstable =
             AddressHeaderFlags::Deprecated | AddressHeaderFlags::Tentative | AddressHeaderFlags::Dadfailed;
         if net.addr().is_ipv6() {
             // IFA_F_TEMPORARY has the same value.
             unstable |= AddressHeaderFlags::Secondary;
         }
-        Some(HostAddress { net, link, is_stable: !message.header.flags.intersects(unstable) })
+        Some(Ok(HostAddress { net, link, is_stable: !message.header.flags.intersects(unstable) }))
     };
-    Ok(messages.iter().filter_map(with_link).collect())
+    messages.iter().filter_map(with_link).collect()
 }
 
 fn dump_addresses() -> io::Result<Vec<AddressMessage>> {

@@ -59,6 +59,8 @@ pub struct Network {
     addresses: Mutex<Addresses>,
     /// The node's pod CIDRs, at most one per family; empty until known.
     ranges: watch::Sender<Vec<IpNet>>,
+    /// The gateway that the anti-spoofing rules name. They must have it before `ranges` announces the pod CIDR.
+    guarded_gateway: parking_lot::Mutex<Option<IpAddr>>,
     /// The Service CIDRs beyond the configured ones.
     pub(crate) added_service_cidrs: parking_lot::Mutex<Vec<IpNet>>,
     /// Wakes the task that maintains the host firewall.
@@ -121,6 +123,7 @@ impl Network {
                 loopback: LoopbackPorts::new(&config.state_dir),
                 addresses: Mutex::new(addresses),
                 ranges: watch::channel(Vec::new()).0,
+                guarded_gateway: parking_lot::Mutex::default(),
                 added_service_cidrs: parking_lot::Mutex::default(),
                 service_cidrs_changed: Notify::new(),
                 firewall: tokio::sync::Mutex::default(),
@@ -137,13 +140,15 @@ impl Network {
                 handle,
                 config,
             });
+            let saved = network.saved_ranges();
+            *network.guarded_gateway.lock() = saved.iter().flatten().next().map(|range| gateway(*range));
             network.write_rules().await?;
             if let Some(ruleless) = &network.ruleless {
                 ruleless.forward_again(network.addresses().leases(), network.config.recorder.as_ref());
             } else {
                 network.loopback.restore(network.addresses().leases());
             }
-            if let Some(ranges) = network.saved_ranges() {
+            if let Some(ranges) = saved {
                 network.set_pod_cidrs(&ranges).await?;
             }
             Ok(network)
@@ -173,6 +178,7 @@ impl Network {
             let gateways = gateways_of(&ranges);
             self.save_ranges(&ranges)?;
             if let Some(first) = gateways.first() {
+                *self.guarded_gateway.lock() = Some(first.addr());
                 self.change_sources(sources::gateway(first.addr())).await?;
             }
             tracing::info!(?gateways, "pod network is ready");
@@ -319,7 +325,8 @@ impl Network {
                     tracing::warn!(error = error.report(), "failed to restore pod network rules, retrying");
                     tokio::time::sleep(backoff.next_delay()).await;
                 }
-                monitor.changed().await;
+                let change = monitor.changed().await;
+                self.rules.lock().await.note(change);
             }
         })
     }
@@ -355,7 +362,7 @@ impl Network {
                 service_cidrs: &service_cidrs,
                 leases,
             };
-            let first = self.saved_ranges().and_then(|ranges| ranges.first().map(|range| gateway(*range)));
+            let first = *self.guarded_gateway.lock();
             (rules::full(&inputs), sources::table(first, leases))
         };
         let both = Script { commands: [script.commands.clone(), sources.commands].concat() };

@@ -40,6 +40,18 @@ pub(crate) fn forward_ipv6() -> Result<(), Error> {
     require(FORWARDING, "1")
 }
 
+/// The links that forward no IPv4 packets, whatever `ip_forward` says. Pods' own links are bridge ports, which do not route.
+pub(crate) fn links_without_forwarding() -> Vec<String> {
+    let links = std::fs::read_dir("/proc/sys/net/ipv4/conf").into_iter().flatten().flatten();
+    let names = links.filter_map(|link| link.file_name().into_string().ok());
+    let is_off = |name: &String| {
+        !crate::links::is_pod_end(name)
+            && std::fs::read(format!("/proc/sys/net/ipv4/conf/{name}/forwarding"))
+                .is_ok_and(|value| value == b"0\n")
+    };
+    names.filter(is_off).collect()
+}
+
 /// Whether `net/…` has `value` or could be set to it. Changes nothing.
 pub(crate) fn settable(name: &str, value: &str) -> io::Result<()> {
     let path = Path::new("/proc/sys").join(name);

@@ -31,6 +31,8 @@ pub struct Message<'a> {
     pub flags: u16,
     /// The sequence number of the corresponding request.
     pub sequence: u32,
+    /// The port ID of the socket that sent that request.
+    pub port: u32,
     /// All after the header; the attributes begin at byte 4.
     pub body: &'a [u8],
 }
@@ -103,6 +105,7 @@ pub fn messages(mut data: &[u8]) -> impl Iterator<Item = Message<'_>> {
             kind: half(4)?,
             flags: half(6)?,
             sequence: u32::from_ne_bytes(data.get(8..12)?.try_into().ok()?),
+            port: u32::from_ne_bytes(data.get(12..16)?.try_into().ok()?),
             body: data.get(HEADER_BYTES - 4..length)?,
         };
         data = data.get(length.next_multiple_of(4)..).unwrap_or(&[]);

@@ -52,6 +52,9 @@ pub(crate) trait Backend: Send {
     /// Applies pending changes. After an error, the next call does a full resync.
     fn sync(&mut self) -> BoxFuture<'_, Result<SyncOutcome, Failure>>;
 
+    /// Tells the next [`check`](Self::check) of a change in nftables.
+    fn note(&mut self, _: isopod_netfilter::monitor::Change) {}
+
     /// Whether the kernel state is intact. If not, the next [`sync`](Self::sync) does a full resync.
     fn check(&mut self) -> BoxFuture<'_, Result<bool, Failure>>;
 }

@@ -278,7 +278,8 @@ pub(crate) async fn run(
                 check(mode, &mut proxier).await;
             }
             // A pending retry is a full resync anyway.
-            () = deletions.changed(), if mode == Mode::Nftables && next_try.is_none() => {
+            change = deletions.changed(), if mode == Mode::Nftables && next_try.is_none() => {
+                proxier.backend.note(change);
                 check(mode, &mut proxier).await;
             }
         }

@@ -30,6 +30,8 @@ use tracing::{error, info, warn};
 const SETTLE: Duration = Duration::from_millis(300);
 /// How long a lost address may take to return, as after `netplan apply` or a link flap, before the node does without it.
 const GRACE: Duration = Duration::from_secs(5);
+/// The wait after a failure to list the addresses.
+const RETRY: Duration = Duration::from_secs(10);
 /// How long the components have to stop. Without their address, those that need other machines would only time out.
 const STOP_TIME_MAX: Duration = Duration::from_secs(1);
 
@@ -206,7 +208,15 @@ impl Follower {
         let mut grace_end = None;
         loop {
             let checked = Instant::now();
-            let next = HostNetwork::read().select(&self.cluster_cidrs, &last);
+            let next = match HostNetwork::try_read() {
+                Ok(network) => network.select(&self.cluster_cidrs, &last),
+                // A process without free descriptors has not lost its address.
+                Err(error) => {
+                    warn!(error = error.report(), "failed to check the node IP, retrying");
+                    tokio::time::sleep(RETRY).await;
+                    continue;
+                }
+            };
             let is_due = match last.change_to(&next, self.needs_ipv6) {
                 Change::Kept => {
                     next.pass_on();

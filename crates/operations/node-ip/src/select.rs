@@ -109,14 +109,21 @@ fn is_local_bridge(link: &str) -> bool {
 
 impl HostNetwork {
     /// This machine's.
+    pub(crate) fn try_read() -> Result<Self, isopod_network::Error> {
+        Ok(Self {
+            routed: [false, true].into_iter().filter_map(routed).collect(),
+            addresses: host::addresses()?,
+        })
+    }
+
+    /// This machine's, or as much as is known without a list of its addresses.
     pub(crate) fn read() -> Self {
-        let routed: Vec<IpAddr> = [false, true].into_iter().filter_map(routed).collect();
-        let addresses = host::addresses().unwrap_or_else(|error| {
+        Self::try_read().unwrap_or_else(|error| {
             tracing::warn!(error = error.report(), "using only the address of the default route");
+            let routed: Vec<IpAddr> = [false, true].into_iter().filter_map(routed).collect();
             let alone = |ip: &IpAddr| HostAddress { net: (*ip).into(), link: "?".into(), is_stable: true };
-            routed.iter().map(alone).collect()
-        });
-        Self { addresses, routed }
+            Self { addresses: routed.iter().map(alone).collect(), routed }
+        })
     }
 
     /// The node IPs for the IP families of the cluster CIDRs (IPv4 if there are none), given the `last` ones.

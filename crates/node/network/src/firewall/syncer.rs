@@ -57,7 +57,7 @@ pub fn maintain(network: &Network) -> BoxFuture<'_, Result<(), Error>> {
                 }
             };
             tokio::select! {
-                () = monitor.changed() => {}
+                _ = monitor.changed() => {}
                 () = lock.changed() => {}
                 Some(_) = routes.next() => {}
                 () = network.service_cidrs_changed.notified() => {}

@@ -5,7 +5,7 @@
 
 mod changes;
 
-use crate::{BRIDGE, Error, Network, links};
+use crate::{BRIDGE, Error, Network, links, sysctl};
 use changes::{Changes, Suspects};
 use futures::future::BoxFuture;
 use isopod_backoff::Backoff;
@@ -90,7 +90,28 @@ impl Network {
                 self.restore_bridge().await?;
             }
         }
-        forwarding
+        forwarding.and(self.forward_on_links().await)
+    }
+
+    /// Network managers set forwarding for each link. Pods need it on isopod's links and on those with a default route;
+    /// the others are the administrator's.
+    async fn forward_on_links(&self) -> Result<(), Error> {
+        let off = sysctl::links_without_forwarding();
+        if off.is_empty() {
+            return Ok(());
+        }
+        let routes = links::routes(&self.handle).await?;
+        let uplinks = routes.iter().filter(|route| route.to.prefix_len() == 0).filter_map(|route| route.link);
+        let uplinks: Vec<u32> = uplinks.collect();
+        for link in off {
+            let is_uplink =
+                || nix::net::if_::if_nametoindex(&*link).is_ok_and(|index| uplinks.contains(&index));
+            if link.starts_with("isopod") || is_uplink() {
+                tracing::info!(link, "enabling IPv4 forwarding");
+                sysctl::require(&format!("net/ipv4/conf/{link}/forwarding"), "1")?;
+            }
+        }
+        Ok(())
     }
 
     async fn has_broken_port(&self, suspects: &BTreeSet<String>) -> Result<bool, Error> {

@@ -81,8 +81,8 @@ pub fn run(
                     }
                 }
                 () = changed(&mut syncer.wireguard) => due = due.min(Instant::now() + SETTLE),
-                () = guard_deletions.changed() => {
-                    if syncer.has_lost_guard().await {
+                change = guard_deletions.changed() => {
+                    if syncer.has_lost_guard(change).await {
                         due = Instant::now();
                     }
                 }

@@ -77,8 +77,9 @@ impl RouteSyncer {
         }
     }
 
-    pub(super) async fn has_lost_guard(&mut self) -> bool {
-        let Some(guard) = &self.guard else { return false };
+    pub(super) async fn has_lost_guard(&mut self, change: isopod_netfilter::monitor::Change) -> bool {
+        let Some(guard) = &mut self.guard else { return false };
+        guard.note(change);
         !guard.are_intact(&mut self.netfilter).await
     }
 

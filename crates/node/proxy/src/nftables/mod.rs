@@ -162,6 +162,10 @@ impl Backend for Nftables {
         Box::pin(self.apply())
     }
 
+    fn note(&mut self, change: isopod_netfilter::monitor::Change) {
+        self.tables.note(change);
+    }
+
     fn check(&mut self) -> BoxFuture<'_, Result<bool, Failure>> {
         Box::pin(async move {
             let mut there = self.tables.are_intact(self.kernel.netlink()).await;

@@ -1,0 +1,101 @@
+//! What other programs remove from the host returns.
+
+use super::*;
+
+/// What the pod network has set on the host, without the links' carrier, which the kernel reports late.
+fn host_state() -> Vec<String> {
+    let commands = [
+        "ip -brief address show isopod0 up scope global",
+        "ip -brief link show isopod0",
+        "ip -brief link show master isopod0 up",
+        "ip -brief neighbour show nud permanent",
+        "cat /proc/sys/net/ipv4/ip_forward /proc/sys/net/ipv6/conf/all/forwarding",
+        "cat /proc/sys/net/ipv4/conf/isopod0/forwarding /proc/sys/net/ipv4/conf/up0/forwarding",
+    ];
+    let output = |line: &str| {
+        let words: Vec<&str> = line.split(' ').collect();
+        String::from_utf8(std::process::Command::new(words[0]).args(&words[1..]).output().unwrap().stdout)
+            .unwrap()
+    };
+    let is_setting =
+        |word: &&str| !word.starts_with('<') && !["UP", "DOWN", "UNKNOWN", "LOWERLAYERDOWN"].contains(word);
+    let settings = |line: &str| line.split_whitespace().filter(is_setting).collect::<Vec<_>>().join(" ");
+    let mut lines: Vec<String> = commands.map(output).concat().lines().map(settings).collect();
+    let routes = output("ip -4 route") + &output("ip -6 route");
+    let routes = routes.lines().filter(|route| !route.starts_with("fe80:"));
+    lines.extend(routes.map(|route| route.split(' ').take(3).collect::<Vec<_>>().join(" ")));
+    lines.sort();
+    lines
+}
+
+#[test]
+fn links_addresses_routes_and_sysctls_return_after_their_removal() {
+    on_a_node(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let outside = Netns::new();
+        Netns::current().join("up0", "192.0.2.1/24", &outside, "eth0", "192.0.2.9/24");
+        run("ip route add default via 192.0.2.9");
+        let network = started(dir.path()).await;
+        network.set_service_cidrs(&["10.96.0.0/24".parse().unwrap()]).await.unwrap();
+        let (a, b) = (Netns::new(), Netns::new());
+        network.attach(request(&a, "a")).await.unwrap();
+        network.attach(request(&b, "b")).await.unwrap();
+        b.serve_tcp("[::]:80".parse().unwrap(), "b");
+        let link = isopod_network::addresses::link_name("b");
+        let keeper = network.clone();
+        tokio::spawn(async move { keeper.keep_host().await });
+        let intact = host_state();
+        let is_restored = || {
+            let is_reached = |address| a.ask_tcp(address).server() == Some("b");
+            host_state() == intact && is_reached("10.42.0.3:80") && is_reached("[fd42::3]:80")
+        };
+        // It subscribes.
+        tokio::task::yield_now().await;
+        for damage in [
+            "ip link delete isopod0",
+            "ip link set isopod0 down",
+            "ip link set isopod0 address 02:00:00:00:00:01",
+            "ip address flush dev isopod0",
+            "ip route delete 10.43.0.0/16",
+            "ip route delete 10.96.0.0/24",
+            "ip route delete 10.42.0.0/24",
+            &format!("ip link set {link} nomaster"),
+            &format!("ip link set {link} down"),
+            "sysctl -qw net.ipv4.ip_forward=0",
+            "sysctl -qw net.ipv4.conf.isopod0.forwarding=0",
+            "sysctl -qw net.ipv4.conf.up0.forwarding=0",
+            "sysctl -qw net.ipv6.conf.all.forwarding=0",
+        ] {
+            run(damage);
+            assert_ne!(host_state(), intact, "{damage}");
+            let restored = tokio::time::timeout(Duration::from_secs(60), async {
+                while !is_restored() {
+                    tokio::time::sleep(Duration::from_millis(50)).await;
+                }
+            });
+            assert!(restored.await.is_ok(), "{damage}: {:#?} instead of {intact:#?}", host_state());
+        }
+        run(&format!("ip link delete {link}"));
+        assert_eq!(network.disconnected_sandboxes().await.unwrap(), BTreeSet::from(["b".to_owned()]));
+    });
+}
+
+#[test]
+fn rules_are_restored_without_reading_a_file() {
+    on_a_node(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let network = started(dir.path()).await;
+        std::fs::remove_file(dir.path().join("pod-cidrs")).unwrap();
+        run("nft flush ruleset");
+        let restored = async {
+            while !run("nft list tables").contains("bridge isopod-net") {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::select! {
+            () = network.keep_rules() => unreachable!("it never returns"),
+            restored = tokio::time::timeout(Duration::from_secs(60), restored) => restored.unwrap(),
+        }
+        assert!(run("nft list set bridge isopod-net gateways").contains("0a:58:0a:2a:00:01"));
+    });
+}
