@@ -34,6 +34,8 @@ pub enum Health {
     Follower,
     /// It runs, but knows no leader.
     NoLeader,
+    /// It runs, but its disk rejects writes or does not answer.
+    DiskFault,
     /// It does not answer, or another member answers at its address.
     Unreachable,
 }
@@ -56,8 +58,11 @@ pub struct MemberState {
 impl MemberState {
     fn new(member: &Member, status: Option<&StatusResponse>) -> Self {
         let own = status.filter(|status| status.header.as_ref().is_some_and(|h| h.member_id == member.id));
+        let is_disk_fault =
+            |error: &String| [isopod_kv::LOG_FAILED, isopod_kv::LOG_STALLED].contains(&error.as_str());
         let health = match own.map(|status| status.leader) {
             None => Health::Unreachable,
+            Some(_) if own.is_some_and(|status| status.errors.iter().any(is_disk_fault)) => Health::DiskFault,
             Some(0) => Health::NoLeader,
             Some(leader) if leader == member.id => Health::Leader,
             Some(_) => Health::Follower,
@@ -90,7 +95,8 @@ pub fn has_quorum(members: &[MemberState]) -> bool {
 /// Whether a majority of the voting members runs, but has no leader yet.
 fn is_electing(members: &[MemberState]) -> bool {
     let voters = || members.iter().filter(|member| !member.is_learner);
-    let running = voters().filter(|voter| voter.health != Health::Unreachable).count();
+    let running =
+        voters().filter(|voter| !matches!(voter.health, Health::Unreachable | Health::DiskFault)).count();
     running > voters().count() / 2 && !has_quorum(members)
 }
 

@@ -80,6 +80,7 @@ fn table(members: &[MemberState]) -> String {
         let status = match member.health {
             Health::Leader | Health::Follower => "healthy",
             Health::NoLeader => "no leader",
+            Health::DiskFault => "disk fault",
             Health::Unreachable => "unreachable",
         };
         text += &row(&member.label(), &format!("{:x}", member.id), &member.address, role, status);

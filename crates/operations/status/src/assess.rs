@@ -15,6 +15,8 @@ const DISK_AVAILABLE_PERCENT_MIN: u64 = 5;
 /// Sets `problems`, `warnings` and `healthy`.
 pub(super) fn assess(report: &mut Report, now: Timestamp) {
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
+    let lost = report.process.iter().flat_map(|process| &process.lost_files);
+    problems.extend(lost.map(|lost| lost.problem(report.role)));
     match unavailability(report) {
         Some(problem) => problems.push(problem),
         None => {
@@ -122,8 +124,8 @@ fn unavailability(report: &Report) -> Option<String> {
              (raise --timeout-seconds), read its log and restart it"
         ),
         ProcessRole::Agent if certificates::is_rejection(error) => format!(
-            "this node's credentials do not work ({error}), as after a long absence or a CA rotation that it has \
-             missed: check the clock, then {}",
+            "this node's credentials do not work ({error}), as after a long absence, a CA rotation that it has \
+             missed, or damage to kubelet/kubelet-client-current.pem: check the clock, then {}",
             certificates::NEW_TOKEN
         ),
         ProcessRole::Agent => format!(
@@ -143,21 +145,37 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
             if is_disk { ": check its disk, and `dmesg`" } else { "" }
         )
     }));
+    problems.extend(report.api.unreadable_secrets.iter().map(|error| {
+        format!(
+            "Secrets cannot be read ({error}): restore pki/encryption-config.yaml, or the file of \
+             --encryption-provider-config, from a backup or another server"
+        )
+    }));
     let failing = report.api.checks.iter().filter_map(|check| check.strip_prefix("[-]")?.split(' ').next());
     problems
         .extend(names(failing.collect()).map(|names| {
             format!("health checks fail ({names}): `kubectl get --raw /readyz/NAME` shows why")
         }));
-    let lost = report.members.iter().filter(|member| !member.healthy).map(|member| member.name.as_str());
+    let faulty = report.members.iter().filter(|member| member.disk_fault).map(|member| member.name.as_str());
+    problems.extend(names(faulty.collect()).map(|names| {
+        format!("members of the store cannot write to their disk ({names}): run `isopod status` on them")
+    }));
+    let lost = report
+        .members
+        .iter()
+        .filter(|member| !member.healthy && !member.disk_fault)
+        .map(|member| member.name.as_str());
     problems.extend(names(lost.collect()).map(|names| {
         format!(
             "members of the store are down ({names}): start them, or remove them with `isopod member remove`"
         )
     }));
     for node in &report.nodes {
-        problems.extend(node.disk_fault.iter().map(|fault| {
-            format!("node {} cannot start pods, since {fault}: check the disk, and `dmesg` on it", node.name)
-        }));
+        problems.extend(
+            node.disk_fault
+                .iter()
+                .map(|fault| format!("on node {}, {fault}: check the disk, and `dmesg` on it", node.name)),
+        );
     }
     let unready = report
         .nodes
@@ -254,6 +272,8 @@ mod tests {
         assert_eq!(problems_and_warnings(|report| report.process = None), "the server is not running");
         let failing = |report: &mut Report| report.api.checks.push("[-]etcd failed: reason withheld".into());
         assert_eq!(problems_and_warnings(failing), "health checks fail (etcd)");
+        let wrong_key = |report: &mut Report| report.api.unreadable_secrets = Some("wrong key".into());
+        assert_eq!(problems_and_warnings(wrong_key), "Secrets cannot be read (wrong key)");
         let without_quorum = problems_and_warnings(|report| {
             failing(report);
             (report.quorum, report.api.error) = (Some(false), Some("timed out".into()));

@@ -1,6 +1,7 @@
 //! Collects the status. Every request has the same deadline and none waits for another's answer, so a component that
 //! hangs costs only its own part of the report.
 
+use crate::lost_files::LostFiles;
 use crate::report::{
     ApiStatus, BackupStatus, MemberStatus, NetworkStatus, NodeStatus, ProcessRole, Report, SnapshotStatus,
     VirtualIpStatus, VolumeStatus,
@@ -22,7 +23,7 @@ use isopod_membership::Joined;
 use isopod_membership::members::{self, Health};
 use isopod_rules::node::is_ready;
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::Node;
+use k8s_openapi::api::core::v1::{Node, Secret};
 use kube::Api;
 use kube::api::ListParams;
 use std::path::Path;
@@ -63,6 +64,11 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
             let ((), network, data) =
                 tokio::join!(cluster, network(data_dir, deadline), data(data_dir, &role, deadline));
             report.network = network;
+            // A process that is starting has not created its files yet.
+            let has_started = report.api.error.is_none();
+            if let Some(process) = report.process.as_mut().filter(|_| has_started) {
+                process.lost_files = LostFiles::of(directories, &role, report.network.traffic.is_some());
+            }
             (report.volumes, report.virtual_ips, report.snapshots, report.backups, report.acme_failures) =
                 data;
         }
@@ -132,6 +138,7 @@ async fn server(report: &mut Report, data_dir: &Path, deadline: Instant) {
         report.members.push(MemberStatus {
             id: format!("{:x}", member.id),
             healthy: member.is_healthy(),
+            disk_fault: member.health == Health::DiskFault,
             leader: matches!(member.health, Health::Leader),
             learner: member.is_learner,
             name: member.label(),
@@ -154,14 +161,16 @@ async fn ask_api(report: &mut Report, data_dir: &Path, deadline: Instant) -> Res
     let text = |path| within(deadline, text_of(&client, path));
     // The watch cache answers this even without quorum.
     let (nodes, cached) = (Api::<Node>::all(client.clone()), ListParams::default().match_any());
-    let (version, checks, metrics, space, store_check, nodes) = tokio::join!(
+    let (version, checks, metrics, space, store_check, nodes, secrets) = tokio::join!(
         within(deadline, client.apiserver_version()),
         text("/readyz?verbose"),
         text("/metrics"),
         text("/readyz/etcd-space"),
         text("/readyz/etcd"),
         within(deadline, nodes.list(&cached)),
+        within(deadline, unreadable_secrets(&client)),
     );
+    report.api.unreadable_secrets = secrets.ok().flatten();
     if let Ok(metrics) = &metrics {
         let store = report.store.insert(StoreStatus::new(metrics, space.as_deref().unwrap_or_default()));
         store.failure = store_check.ok().and_then(|check| failure_of(&check));
@@ -175,6 +184,17 @@ async fn ask_api(report: &mut Report, data_dir: &Path, deadline: Instant) -> Res
     report.api.checks = lines.map(str::to_owned).collect();
     nodes.context("failed to list nodes")?;
     metrics.and(space).map(drop).context("failed to query the store")
+}
+
+/// The error of a list that returns no Secret, and yet covers all.
+async fn unreadable_secrets(client: &kube::Client) -> Result<Option<String>> {
+    let none = ListParams::default().match_any().labels("isopod.io/none,!isopod.io/none");
+    match Api::<Secret>::all(client.clone()).list_metadata(&none).await {
+        Err(kube::Error::Api(status)) if status.message.contains("failed to decode") => {
+            Ok(Some(status.message))
+        }
+        other => Ok(other.map(|_| None)?),
+    }
 }
 
 fn node_status(node: &Node) -> NodeStatus {

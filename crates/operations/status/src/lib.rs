@@ -16,6 +16,7 @@ mod crashes;
 mod exhaustion;
 pub mod gather;
 mod local;
+mod lost_files;
 pub mod report;
 mod snapshots;
 mod store;

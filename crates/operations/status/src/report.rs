@@ -159,6 +159,9 @@ pub(crate) struct ProcessStatus {
     /// The limit that it has reached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) exhausted: Option<crate::exhaustion::Exhausted>,
+    /// What was deleted while it ran.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) lost_files: Vec<crate::lost_files::LostFiles>,
     pub(crate) memory_bytes: Option<u64>,
     pub(crate) shims: usize,
     pub(crate) shim_memory_bytes: u64,
@@ -172,6 +175,9 @@ pub(crate) struct ApiStatus {
     pub(crate) error: Option<String>,
     /// The lines of `/readyz?verbose`.
     pub(crate) checks: Vec<String>,
+    /// Why stored Secrets cannot be read, which no health check covers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) unreadable_secrets: Option<String>,
     pub(crate) kubeconfig: Option<PathBuf>,
     /// The servers that an agent knows.
     pub(crate) servers: Vec<String>,
@@ -185,6 +191,7 @@ pub(crate) struct MemberStatus {
     pub(crate) name: String,
     pub(crate) address: String,
     pub(crate) healthy: bool,
+    pub(crate) disk_fault: bool,
     pub(crate) leader: bool,
     pub(crate) learner: bool,
 }

@@ -38,13 +38,20 @@ pub fn connect(
     shutdown: CancellationToken,
 ) -> Result<Servers, Error> {
     let path = directory.join(CLIENT_FILE);
+    let is_from_file = given.is_none();
     let current = current(given, &path).ok_or_else(|| Error::Missing { path: path.clone() })?;
     Component::Kubelet.identify(&mut config);
     let servers = Servers::new(config)?;
     let use_it = |servers: &Servers, leaf: &Leaf| -> Result<(), Error> {
         Ok(servers.set_certificate(&leaf.certificate_pem, &leaf.key_pem)?)
     };
-    use_it(&servers, &current.leaf)?;
+    match use_it(&servers, &current.leaf) {
+        Err(error) if is_from_file => {
+            tracing::warn!(error = error.report(), "the client certificate is damaged");
+            return Err(Error::Missing { path });
+        }
+        used => used?,
+    }
     let Identity { common_name, organization, .. } = &current.identity;
     let identity = Identity::client(common_name, organization.as_deref());
     let keeper =

@@ -1,12 +1,13 @@
-//! Checks that the kubelet's directory accepts writes, so that a node on which new pods would fail or hang says so.
+//! Checks that the kubelet's directories accept writes, so that a node on which new pods would fail or hang says so.
 //!
 //! An idle node writes nothing, to spare SD cards: it makes only calls that a read-only or frozen file system refuses or
 //! blocks. After any change of a pod, and while the disk is faulty, it writes and syncs a block. Upstream has no such check.
 
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use nix::errno::Errno;
@@ -25,27 +26,33 @@ const STALL_MAX: Duration = Duration::from_secs(160);
 /// The reason of the `Ready` condition while the disk is faulty.
 pub const DISK_FAULT_REASON: &str = "DiskFault";
 
-/// What is wrong with the disk.
+/// What is wrong with a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum DiskFault {
+pub(crate) struct DiskFault {
+    directory: PathBuf,
+    /// Whether every pod needs the directory.
+    is_essential: bool,
+    cause: Cause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
     Stalled,
     StalledForMinutes,
     Failed(Errno),
 }
 
 impl DiskFault {
+    /// A node that is not Ready loses its pods, which only the fault of its own directory justifies.
     pub(super) fn is_ready(&self) -> bool {
-        *self == Self::Stalled
+        self.cause == Cause::Stalled || !self.is_essential
     }
 
-    pub(super) fn message(&self, directory: &Path) -> String {
-        match self {
-            Self::Stalled | Self::StalledForMinutes => {
-                format!("the disk of {} does not answer", directory.display())
-            }
-            Self::Failed(errno) => {
-                format!("the disk of {} rejects writes: {}", directory.display(), errno.desc())
-            }
+    pub(super) fn message(&self) -> String {
+        let directory = self.directory.display();
+        match self.cause {
+            Cause::Stalled | Cause::StalledForMinutes => format!("the disk of {directory} does not answer"),
+            Cause::Failed(errno) => format!("the disk of {directory} rejects writes: {}", errno.desc()),
         }
     }
 }
@@ -72,34 +79,65 @@ fn check(directory: &Path, writes: bool) -> Option<Errno> {
     errors.into_iter().flatten().find(|errno| faults.contains(errno))
 }
 
+/// Checks a directory that is on another disk than `own`, the kubelet's. No eviction frees space there.
+fn check_other(directory: &Path, own: &Path, writes: bool) -> Option<Errno> {
+    let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
+    if Some(device(directory)?) == device(own) {
+        return None;
+    }
+    check(directory, writes).or_else(|| {
+        let disk = nix::sys::statvfs::statvfs(directory).ok()?;
+        // A file system without a limit reports none.
+        let has_no_blocks = disk.blocks() > 0 && disk.blocks_available() == 0;
+        let has_no_inodes = disk.files() > 0 && disk.files_available() == 0;
+        (has_no_blocks || has_no_inodes).then_some(Errno::ENOSPC)
+    })
+}
+
 /// Keeps [`Kubelet::disk_fault`] current, and notifies `changed`.
 pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
     let set = |fault: Option<DiskFault>| {
         if std::mem::replace(&mut *kubelet.disk_fault.lock(), fault.clone()) != fault {
             match fault {
-                Some(fault) => tracing::warn!("{}", fault.message(&kubelet.config.data_dir)),
+                Some(fault) => tracing::warn!("{}", fault.message()),
                 None => tracing::info!("the disk accepts writes again"),
             }
             changed.notify_one();
         }
     };
+    let config = &kubelet.config;
+    let logs = config.host_paths.as_ref().map_or(&config.pod_log_dir, |paths| &paths.pod_logs);
+    let directories = [&config.data_dir, &config.run_dir, logs, &config.local_volume_dir].map(PathBuf::clone);
+    let directories = Arc::new(directories);
     let mut pods = kubelet.pods.subscribe();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let writes = pods.borrow_and_update().has_changed() || kubelet.disk_fault.lock().is_some();
-        let directory = kubelet.config.data_dir.clone();
-        let mut checking = tokio::task::spawn_blocking(move || check(&directory, writes));
+        // The index of the directory that is being checked, or whose check has failed.
+        let current = Arc::new(AtomicUsize::new(0));
+        let fault = |cause| {
+            let index = current.load(Ordering::Relaxed);
+            DiskFault { directory: directories[index].clone(), is_essential: index == 0, cause }
+        };
+        let (all, progress) = (directories.clone(), current.clone());
+        let mut checking = tokio::task::spawn_blocking(move || {
+            check(&all[0], writes).or_else(|| {
+                (1..all.len()).find_map(|index| {
+                    progress.store(index, Ordering::Relaxed);
+                    check_other(&all[index], &all[0], writes)
+                })
+            })
+        });
         let checked = async {
-            for (limit, fault) in [(STALL_MIN, DiskFault::Stalled), (STALL_MAX, DiskFault::StalledForMinutes)]
-            {
+            for (limit, cause) in [(STALL_MIN, Cause::Stalled), (STALL_MAX, Cause::StalledForMinutes)] {
                 match timeout(limit, &mut checking).await {
                     Ok(checked) => return checked,
-                    Err(_) => set(Some(fault)),
+                    Err(_) => set(Some(fault(cause))),
                 }
             }
             checking.await
         };
-        set(checked.await.ok().flatten().map(DiskFault::Failed));
+        set(checked.await.ok().flatten().map(|errno| fault(Cause::Failed(errno))));
     }
 }
 
@@ -109,7 +147,7 @@ mod tests {
     use nix::mount::{MsFlags, mount, umount};
 
     #[test]
-    fn a_read_only_disk_is_faulty_and_a_full_one_is_not() {
+    fn a_read_only_disk_is_faulty_and_a_full_one_unless_eviction_frees_it() {
         isopod_testkit::own_process!();
         nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
@@ -118,6 +156,8 @@ mod tests {
         mount(Some("disk"), path, Some("tmpfs"), MsFlags::empty(), Some("size=4096")).unwrap();
         std::fs::write(path.join("filler"), [1; 4096]).unwrap();
         assert_eq!([check(path, false), check(path, true)], [None; 2]);
+        let others = [path, Path::new("/")].map(|own| check_other(path, own, false));
+        assert_eq!(others, [None, Some(Errno::ENOSPC)]);
         mount(None::<&str>, path, None::<&str>, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, None::<&str>)
             .unwrap();
         assert_eq!([check(path, false), check(path, true)], [Some(Errno::EROFS); 2]);

@@ -166,9 +166,7 @@ fn conditions(
         (Some(text), _) | (None, Some(text)) => (false, "KubeletNotReady", text.clone()),
         (None, None) => match (kubelet.view.staleness(), &*kubelet.disk_fault.lock()) {
             (Some(text), _) => (false, view::REASON, text),
-            (None, Some(fault)) => {
-                (fault.is_ready(), disk::DISK_FAULT_REASON, fault.message(&kubelet.config.data_dir))
-            }
+            (None, Some(fault)) => (fault.is_ready(), disk::DISK_FAULT_REASON, fault.message()),
             (None, None) => (true, "KubeletReady", "kubelet is posting ready status".to_owned()),
         },
     };
