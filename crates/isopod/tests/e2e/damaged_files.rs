@@ -5,7 +5,7 @@
 
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Context, Result, bail, ensure};
-use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, run_ok, until};
+use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, run, run_ok, until};
 use regex::Regex;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -76,21 +76,24 @@ enum Damage {
     Missing,
     Empty,
     CutShort,
-    FlippedBit,
+    FlippedBit { at_percent: usize },
 }
 
-const DAMAGES: [Damage; 4] = [Damage::Missing, Damage::Empty, Damage::CutShort, Damage::FlippedBit];
+const DAMAGES: [Damage; 4] =
+    [Damage::Missing, Damage::Empty, Damage::CutShort, Damage::FlippedBit { at_percent: 50 }];
 
 impl Damage {
     fn apply(self, file: &Path) -> Result<()> {
         let mut bytes = fs::read(file)?;
         // A WAL segment is allocated in advance.
-        let middle = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0) / 2;
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
         match self {
             Self::Missing => return Ok(fs::remove_file(file)?),
             Self::Empty => bytes.clear(),
-            Self::CutShort => bytes.truncate(middle),
-            Self::FlippedBit => bytes.iter_mut().skip(middle).take(1).for_each(|byte| *byte ^= 1),
+            Self::CutShort => bytes.truncate(used / 2),
+            Self::FlippedBit { at_percent } => {
+                bytes.iter_mut().skip(used * at_percent / 100).take(1).for_each(|byte| *byte ^= 1)
+            }
         }
         Ok(fs::write(file, bytes)?)
     }
@@ -196,7 +199,12 @@ impl Site {
         Ok(())
     }
 
-    /// The regular files that are in `row`, or in any row of that `kind`. It fails for a file that the table lacks.
+    fn status_names(&self, file: &str) -> bool {
+        let is_problem = |line: &str| line.starts_with("problem") && line.contains(file);
+        run(&mut self.isopod("status"), None).is_ok_and(|status| status.out.lines().any(is_problem))
+    }
+
+    /// The regular files in the wanted rows. It fails for a file that the table lacks.
     fn files(&self, table: &[Row], is_wanted: impl Fn(&Row) -> bool) -> Result<Vec<PathBuf>> {
         let script = "find data run -xdev -type f";
         let found = run_ok(Command::new("sh").args(["-c", script]).current_dir(self.directory()))?;
@@ -239,7 +247,10 @@ impl Site {
         let worked = until("the node works, or names the file", TIMEOUT, || match self.has_exited() {
             true if self.log().contains(&*name) => Ok(Ok(false)),
             true => Ok(Err(anyhow::anyhow!("the process has exited without naming the file"))),
-            false => self.works().map(|()| Ok(true)),
+            false => match self.works() {
+                Err(_) if self.status_names(&name) => Ok(Ok(false)),
+                worked => worked.map(|()| Ok(true)),
+            },
         });
         let context = || format!("{damage:?} {}\n{}", file.display(), self.log());
         if !worked.and_then(|worked| worked).with_context(context)? {
@@ -256,26 +267,42 @@ impl Drop for Site {
     }
 }
 
-fn damage_all(has_agent: bool) -> Result<()> {
+fn damage_all(has_agent: bool, damages: &[Damage]) -> Result<()> {
     let (table, mut site) = (table()?, Site::start(has_agent)?);
     for file in site.files(&table, |row| row.kind == Kind::Precious)? {
-        DAMAGES.into_iter().try_for_each(|damage| site.keeps(&file, damage))?;
+        damages.iter().try_for_each(|damage| site.keeps(&file, *damage))?;
     }
-    DAMAGES
-        .into_iter()
-        .try_for_each(|damage| site.survives(&site.files(&table, |row| row.kind == Kind::Rebuilt)?, damage))
+    damages
+        .iter()
+        .try_for_each(|damage| site.survives(&site.files(&table, |row| row.kind == Kind::Rebuilt)?, *damage))
 }
 
 #[test]
 fn a_server_keeps_precious_files_and_rebuilds_the_others() -> Result<()> {
     sandbox!();
-    damage_all(false)
+    damage_all(false, &DAMAGES)
 }
 
 #[test]
 fn an_agent_keeps_precious_files_and_rebuilds_the_others() -> Result<()> {
     sandbox!();
-    damage_all(true)
+    damage_all(true, &DAMAGES)
+}
+
+fn flips_everywhere() -> Vec<Damage> {
+    (4..100).step_by(9).map(|at_percent| Damage::FlippedBit { at_percent }).collect()
+}
+
+#[test]
+fn a_server_survives_a_flipped_bit_anywhere_in_a_file() -> Result<()> {
+    sandbox!();
+    damage_all(false, &flips_everywhere())
+}
+
+#[test]
+fn an_agent_survives_a_flipped_bit_anywhere_in_a_file() -> Result<()> {
+    sandbox!();
+    damage_all(true, &flips_everywhere())
 }
 
 /// One intact file can contradict a damaged one, which the tests above hide.
