@@ -8,6 +8,7 @@ use crate::ruleset::{self, Family, TABLE_NAME};
 use isopod_proxy_core::wire::{self, Message};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
+use socket2::{SockFilter, SockRef};
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd;
@@ -82,6 +83,8 @@ impl Scope {
 pub struct Monitor {
     /// `None` if nftables is unavailable.
     socket: Option<Receiver>,
+    /// Receives only the notifications of other processes. Those of this one overflow `socket` when it writes a table.
+    of_others: Option<Receiver>,
     scope: Scope,
     /// When to read the pending notifications.
     due: Option<Instant>,
@@ -91,39 +94,66 @@ impl Monitor {
     /// Subscribes in the caller's network namespace. Where nftables is unavailable, no change is ever reported.
     #[must_use]
     pub fn open(scope: Scope) -> Self {
-        Self { socket: subscribe().ok(), scope, due: None }
+        let of_others =
+            matches!(scope, Scope::Deletions(_)).then(|| subscribe(Some(&other_processes_filter())));
+        Self { socket: subscribe(None).ok(), of_others: of_others.and_then(Result::ok), scope, due: None }
     }
 
     /// Waits for a change. Cancel safe.
     pub async fn changed(&mut self) -> Change {
         let Some(socket) = &self.socket else { return std::future::pending().await };
-        while socket.readable().await.is_ok() {
+        let of_others = self.of_others.as_ref().unwrap_or(socket);
+        loop {
+            let readable = tokio::select! {
+                readable = socket.readable() => readable,
+                readable = of_others.readable() => readable,
+            };
+            if readable.is_err() {
+                return std::future::pending().await;
+            }
             tokio::time::sleep_until(*self.due.get_or_insert_with(|| Instant::now() + SETTLE)).await;
             self.due = None;
-            let (mut change, mut buffer) = (None, vec![0; RECEIVE_BYTES]);
-            for _ in 0..READS_MAX {
-                match socket.try_read(&mut buffer) {
-                    Ok(bytes) => {
-                        change = change.max(
-                            wire::messages(&buffer[..bytes]).filter_map(|one| self.scope.change(&one)).max(),
-                        );
-                    }
-                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                    // The socket has overflowed.
-                    Err(_) => change = change.max(Some(Change::Possible)),
-                }
-            }
-            if let Some(change) = change {
+            // Both sockets have another process's edit, which must count once.
+            let edit = drain(of_others, self.scope);
+            if let Some(change) = edit.max(drain(socket, self.scope).map(|_| Change::Possible)) {
                 return change;
             }
         }
-        std::future::pending().await
     }
 }
 
-fn subscribe() -> io::Result<Receiver> {
+/// Reads the pending notifications.
+fn drain(socket: &Receiver, scope: Scope) -> Option<Change> {
+    let (mut change, mut buffer) = (None, vec![0; RECEIVE_BYTES]);
+    for _ in 0..READS_MAX {
+        change = change.max(match socket.try_read(&mut buffer) {
+            Ok(bytes) => wire::messages(&buffer[..bytes]).filter_map(|one| scope.change(&one)).max(),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+            // The socket has overflowed.
+            Err(_) => Some(Change::Possible),
+        });
+    }
+    change
+}
+
+/// [`is_of_other_process`] in classic BPF, which loads numbers as big-endian.
+fn other_processes_filter() -> [SockFilter; 5] {
+    use nix::libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_JSET, BPF_LD, BPF_RET, BPF_W};
+    const PORT_OFFSET: u32 = 12;
+    let step = |code: u32, if_true, value| SockFilter::new(code as u16, if_true, 0, value);
+    [
+        step(BPF_LD | BPF_W | BPF_ABS, 0, PORT_OFFSET),
+        step(BPF_JMP | BPF_JSET, 2, (1_u32 << 31).to_be()),
+        step(BPF_JMP | BPF_JEQ, 1, std::process::id().to_be()),
+        step(BPF_RET, 0, u32::MAX),
+        step(BPF_RET, 0, 0),
+    ]
+}
+
+fn subscribe(filter: Option<&[SockFilter]>) -> io::Result<Receiver> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
+    filter.map_or(Ok(()), |filter| SockRef::from(&socket).attach_filter(filter))?;
     socket.add_membership(GROUP)?;
     socket.set_non_blocking(true)?;
     // It is polled and read like the reading end of a pipe.
