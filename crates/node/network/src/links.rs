@@ -145,6 +145,9 @@ pub(crate) async fn ensure_bridge(handle: &Handle, gateways: &[IpNet], mtu: u32)
         }
     };
     ignore_advertisements().map_err(Error::io("set", "accept_ra of the bridge"))?;
+    if gateways.iter().any(|gateway| gateway.addr().is_ipv6()) {
+        sysctl::require(&format!("net/ipv6/conf/{BRIDGE}/disable_ipv6"), "0")?;
+    }
     let mut message = LinkUnspec::new_with_index(bridge).mtu(mtu).up();
     // Setting a link's MAC address, even to the same value, flushes its neighbour entries. For IPv6, only this process
     // can restore those of pods.

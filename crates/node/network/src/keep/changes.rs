@@ -11,6 +11,9 @@ use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
+use rtnetlink::packet_route::neighbour::{
+    NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
+};
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -26,6 +29,8 @@ pub(super) struct Suspects {
     pub(super) bridge: bool,
     /// The host ends of pods' links. They also look broken while a pod is attached or detached.
     pub(super) ports: BTreeSet<String>,
+    /// Pods' addresses whose neighbour entry is no longer permanent. With IPv6, nothing else resolves them.
+    pub(super) neighbours: BTreeSet<IpAddr>,
 }
 
 /// A subscription.
@@ -38,9 +43,9 @@ pub(super) struct Changes {
 
 impl Changes {
     pub(super) fn subscribe() -> Result<Self, Error> {
-        use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
+        use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link, Neigh};
         let failed = || Error::io("open", "netlink socket");
-        let groups = [Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
+        let groups = [Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route, Neigh];
         let (connection, handle, messages) = rtnetlink::new_multicast_connection(&groups).map_err(failed())?;
         tokio::spawn(connection);
         let messages = messages.map(|(message, _)| message.payload).boxed();
@@ -103,6 +108,18 @@ fn note(change: &NetlinkPayload<RouteNetlinkMessage>, pod_cidrs: &[IpNet], suspe
             .attributes
             .iter()
             .any(|attribute| matches!(attribute, AddressAttribute::Address(ip) if is_gateway(ip))),
+        RouteNetlinkMessage::NewNeighbour(entry) | RouteNetlinkMessage::DelNeighbour(entry) => {
+            let is_lost = matches!(change, RouteNetlinkMessage::DelNeighbour(_))
+                || entry.header.state != NeighbourState::Permanent;
+            match destination(entry).filter(|ip| is_lost && pod_cidrs.iter().any(|range| range.contains(ip)))
+            {
+                Some(ip) => {
+                    suspects.neighbours.insert(ip);
+                    return true;
+                }
+                None => false,
+            }
+        }
         RouteNetlinkMessage::DelRoute(route) => leads_to_bridge(route, pod_cidrs),
         _ => false,
     };
@@ -112,6 +129,14 @@ fn note(change: &NetlinkPayload<RouteNetlinkMessage>, pod_cidrs: &[IpNet], suspe
 fn name(link: &LinkMessage) -> Option<&str> {
     link.attributes.iter().find_map(|attribute| match attribute {
         LinkAttribute::IfName(name) => Some(name.as_str()),
+        _ => None,
+    })
+}
+
+fn destination(entry: &NeighbourMessage) -> Option<IpAddr> {
+    entry.attributes.iter().find_map(|attribute| match attribute {
+        NeighbourAttribute::Destination(NeighbourAddress::Inet(ip)) => Some((*ip).into()),
+        NeighbourAttribute::Destination(NeighbourAddress::Inet6(ip)) => Some((*ip).into()),
         _ => None,
     })
 }

@@ -30,7 +30,9 @@ impl Network {
             self.wait_ready().await;
             let mut changes = Changes::subscribe()?;
             // The bridge may have been deleted while no process ran.
-            let mut suspects = Suspects { bridge: false, ports: self.ports().into_keys().collect() };
+            let (ports, neighbours): (_, Vec<_>) = self.ports().into_iter().unzip();
+            let mut suspects =
+                Suspects { bridge: false, ports, neighbours: neighbours.concat().into_iter().collect() };
             let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
             loop {
                 let delay = match self.restore(&suspects).await {
@@ -90,6 +92,7 @@ impl Network {
                 self.restore_bridge().await?;
             }
         }
+        self.restore_neighbours(&suspects.neighbours).await?;
         forwarding.and(self.forward_on_links().await)
     }
 
@@ -110,6 +113,33 @@ impl Network {
                 tracing::info!(link, "enabling IPv4 forwarding");
                 sysctl::require(&format!("net/ipv4/conf/{link}/forwarding"), "1")?;
             }
+        }
+        Ok(())
+    }
+
+    async fn restore_neighbours(&self, suspects: &BTreeSet<IpAddr>) -> Result<(), Error> {
+        let affected = || self.ports().into_values().filter(|ips| ips.iter().any(|ip| suspects.contains(ip)));
+        // Nearly always, their pods were detached.
+        if suspects.is_empty() || affected().next().is_none() {
+            return Ok(());
+        }
+        let _no_attach = self.attaching.write().await;
+        let bridge = links::index(&self.handle, BRIDGE).await?;
+        for ips in affected().collect::<Vec<_>>() {
+            self.add_neighbours(bridge, &ips).await?;
+        }
+        Ok(())
+    }
+
+    /// As in an attach, which leases the addresses in the order of the pod CIDRs.
+    fn mac_of(&self, ips: &[IpAddr]) -> Vec<u8> {
+        let first = self.pod_cidrs().iter().find_map(|range| ips.iter().find(|ip| range.contains(*ip)));
+        links::mac(*first.unwrap_or(&ips[0]))
+    }
+
+    async fn add_neighbours(&self, bridge: u32, ips: &[IpAddr]) -> Result<(), Error> {
+        for ip in ips {
+            links::add_neighbour(&self.handle, bridge, *ip, &self.mac_of(ips)).await?;
         }
         Ok(())
     }
@@ -147,13 +177,8 @@ impl Network {
                 self.link_lost.notify_one();
                 continue;
             };
-            // As in an attach, which leases the addresses in the order of the pod CIDRs.
-            let first = ranges.iter().find_map(|range| ips.iter().find(|ip| range.contains(*ip)));
-            let mac = links::mac(*first.unwrap_or(&ips[0]));
-            links::restore_port(&self.handle, &name, link.header.index, bridge, &mac).await?;
-            for ip in ips {
-                links::add_neighbour(&self.handle, bridge, ip, &mac).await?;
-            }
+            links::restore_port(&self.handle, &name, link.header.index, bridge, &self.mac_of(&ips)).await?;
+            self.add_neighbours(bridge, &ips).await?;
         }
         Ok(())
     }

@@ -61,6 +61,8 @@ fn links_addresses_routes_and_sysctls_return_after_their_removal() {
             "ip route delete 10.42.0.0/24",
             &format!("ip link set {link} nomaster"),
             &format!("ip link set {link} down"),
+            "ip neighbour flush nud all",
+            "sysctl -qw net.ipv6.conf.isopod0.disable_ipv6=1",
             "sysctl -qw net.ipv4.ip_forward=0",
             "sysctl -qw net.ipv4.conf.isopod0.forwarding=0",
             "sysctl -qw net.ipv4.conf.up0.forwarding=0",
