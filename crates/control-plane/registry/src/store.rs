@@ -92,7 +92,11 @@ impl Registry {
         let record: Record = match fs::read(self.record_path(repository)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => serde_json::from_slice(&read?).map_err(|error| {
-                io::Error::other(format!("the record of {repository} is invalid: {error}"))
+                let (file, remedy) =
+                    (repository.file_name(), "remove it and push the images again, or restore a backup");
+                io::Error::other(format!(
+                    "the record of {repository} is invalid ({REPOSITORIES}/{file}: {error}): {remedy}"
+                ))
             })?,
         };
         match record.format {

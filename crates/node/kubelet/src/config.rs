@@ -110,6 +110,8 @@ pub struct Config {
     pub local_volume_dir: PathBuf,
     /// Where upstream's kubelet may have left the checkpoints of containers that still run.
     pub upstream_root_dirs: Vec<PathBuf>,
+    /// The images and containers of the built-in runtime, whose disk is checked if the directory exists.
+    pub runtime_dir: PathBuf,
     /// Volatile state.
     pub run_dir: PathBuf,
     /// Container logs, or symlinks to those in `host_paths`: `<data>/log/pods`.
@@ -278,6 +280,7 @@ impl Config {
             initial_pod_cidrs: Vec::new(),
             data_dir: data_dir.join("kubelet"),
             local_volume_dir: data_dir.join(LOCAL_VOLUME_DIR),
+            runtime_dir: data_dir.join("runtime"),
             host_paths: None,
             tracing: None,
             upstream_root_dirs: Vec::new(),

@@ -79,7 +79,7 @@ fn check(directory: &Path, writes: bool) -> Option<Errno> {
     errors.into_iter().flatten().find(|errno| faults.contains(errno))
 }
 
-/// Checks a directory that is on another disk than `own`, the kubelet's. No eviction frees space there.
+/// Checks a directory that is on another disk than `own`, the kubelet's. Evictions may not free space there.
 fn check_other(directory: &Path, own: &Path, writes: bool) -> Option<Errno> {
     let device = |path: &Path| std::fs::metadata(path).ok().map(|found| found.dev());
     if Some(device(directory)?) == device(own) {
@@ -107,7 +107,9 @@ pub(crate) async fn run(kubelet: Arc<Kubelet>, changed: Arc<Notify>) {
     };
     let config = &kubelet.config;
     let logs = config.host_paths.as_ref().map_or(&config.pod_log_dir, |paths| &paths.pod_logs);
-    let directories = [&config.data_dir, &config.run_dir, logs, &config.local_volume_dir].map(PathBuf::clone);
+    let directories =
+        [&config.data_dir, &config.runtime_dir, &config.run_dir, logs, &config.local_volume_dir]
+            .map(PathBuf::clone);
     let directories = Arc::new(directories);
     let mut pods = kubelet.pods.subscribe();
     loop {

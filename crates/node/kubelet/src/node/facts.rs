@@ -205,6 +205,12 @@ pub(crate) fn arch() -> &'static str {
     }
 }
 
+/// Read once: an empty one, as without free descriptors, would look like a reboot.
+fn boot_id() -> String {
+    static BOOT_ID: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+    BOOT_ID.get_or_init(|| text("/proc/sys/kernel/random/boot_id")).clone()
+}
+
 /// Identity and software of the machine; `runtime` is the container runtime's name and version.
 pub(crate) fn system(runtime: &(String, String)) -> NodeSystemInfo {
     let kernel =
@@ -219,7 +225,7 @@ pub(crate) fn system(runtime: &(String, String)) -> NodeSystemInfo {
     let uuid = text("/sys/class/dmi/id/product_uuid");
     NodeSystemInfo {
         architecture: arch().to_owned(),
-        boot_id: text("/proc/sys/kernel/random/boot_id"),
+        boot_id: boot_id(),
         container_runtime_version: format!("{}://{}", runtime.0, runtime.1),
         kernel_version: kernel,
         kube_proxy_version: String::new(),

@@ -61,6 +61,7 @@ pub(super) struct Schedule {
 
 pub(super) fn read(data_dir: &Path) -> Result<Option<Schedule>> {
     first_start::read(&data_dir.join(SCHEDULE))
+        .context("set the backup schedule again with `isopod backup schedule`")
 }
 
 /// It only decides when the next backup is due, so an unreadable one counts as none.
