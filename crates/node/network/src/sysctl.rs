@@ -40,12 +40,12 @@ pub(crate) fn forward_ipv6() -> Result<(), Error> {
     require(FORWARDING, "1")
 }
 
-/// The links that forward no IPv4 packets, whatever `ip_forward` says. Pods' own links are bridge ports, which do not route.
-pub(crate) fn links_without_forwarding() -> Vec<String> {
+/// The links that forward no IPv4 packets, whatever `ip_forward` says, among the wanted ones.
+pub(crate) fn links_without_forwarding(is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
     let links = std::fs::read_dir("/proc/sys/net/ipv4/conf").into_iter().flatten().flatten();
     let names = links.filter_map(|link| link.file_name().into_string().ok());
     let is_off = |name: &String| {
-        !crate::links::is_pod_end(name)
+        is_wanted(name)
             && std::fs::read(format!("/proc/sys/net/ipv4/conf/{name}/forwarding"))
                 .is_ok_and(|value| value == b"0\n")
     };

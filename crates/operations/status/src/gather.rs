@@ -188,7 +188,7 @@ async fn ask_api(report: &mut Report, data_dir: &Path, deadline: Instant) -> Res
 
 /// The error of a list that returns no Secret, and yet covers all.
 async fn unreadable_secrets(client: &kube::Client) -> Result<Option<String>> {
-    let none = ListParams::default().match_any().labels("isopod.io/none,!isopod.io/none");
+    let none = ListParams::default().match_any().labels("any,!any");
     match Api::<Secret>::all(client.clone()).list_metadata(&none).await {
         Err(kube::Error::Api(status)) if status.message.contains("failed to decode") => {
             Ok(Some(status.message))

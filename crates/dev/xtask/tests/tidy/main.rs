@@ -117,6 +117,7 @@ fn layer(name: &str) -> u8 {
         "isopod-api"
         | "isopod-atomic-file"
         | "isopod-backoff"
+        | "isopod-checksummed"
         | "isopod-blocking"
         | "isopod-connection-limits"
         | "isopod-delta"

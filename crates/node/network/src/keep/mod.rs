@@ -99,7 +99,8 @@ impl Network {
     /// Network managers set forwarding for each link. Pods need it on isopod's links and on those with a default route;
     /// the others are the administrator's.
     async fn forward_on_links(&self) -> Result<(), Error> {
-        let off = sysctl::links_without_forwarding();
+        // Pods' own links are bridge ports, which do not route.
+        let off = sysctl::links_without_forwarding(|name| !links::is_pod_end(name));
         if off.is_empty() {
             return Ok(());
         }

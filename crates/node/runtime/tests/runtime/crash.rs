@@ -208,7 +208,7 @@ async fn a_failed_sandbox_stays_until_its_network_is_released() {
     }
 }
 
-/// A network that tells the ID of the sandbox that it attaches, and finishes when it is told to.
+/// A network that reports the ID of the sandbox that it attaches, and waits for `finish`.
 struct SlowNetwork {
     attaching: tokio::sync::watch::Sender<String>,
     finish: tokio::sync::Notify,
