@@ -1,6 +1,7 @@
 //! Files that were deleted under a running server or agent, which works on until it needs them or restarts.
 
 use crate::report::ProcessRole;
+use isopod_installation::data_dir::RUNTIME;
 use isopod_installation::directories::Directories;
 use isopod_installation::role::{self, Role};
 use isopod_installation::run_dir;
@@ -28,7 +29,8 @@ impl LostFiles {
         }
         // The shims' sockets were there. Without containers, nothing is lost.
         let has_sandboxes = || {
-            std::fs::read_dir(data_dir.join("runtime/sandboxes")).is_ok_and(|mut all| all.next().is_some())
+            std::fs::read_dir(data_dir.join(RUNTIME).join("sandboxes"))
+                .is_ok_and(|mut all| all.next().is_some())
         };
         if has_node && is_missing(&run_dir.join(run_dir::OWNER_FILE)) && has_sandboxes() {
             lost.push(Self::RunDirectory(run_dir));
