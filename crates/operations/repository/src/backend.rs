@@ -76,7 +76,7 @@ impl Backend {
     }
 }
 
-fn path(kind: FileType, id: &Id) -> String {
+pub(crate) fn path(kind: FileType, id: &Id) -> String {
     let id = id.to_hex();
     match (kind, id.as_str()) {
         (FileType::Config, _) => "config".to_owned(),

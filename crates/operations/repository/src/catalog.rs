@@ -1,4 +1,4 @@
-//! Which snapshots of a repository form a backup, and which backups may be removed.
+//! Which snapshots of a repository form a backup.
 //!
 //! Snapshots without the tag `isopod` are someone else's, and are left alone.
 
@@ -10,10 +10,13 @@ use rustic_core::repofile::SnapshotFile;
 
 pub(crate) const OWN_TAG: &str = "isopod";
 pub(crate) const BACKUP_TAG: &str = "backup=";
-/// On the snapshot of the cluster: the number of volumes that the backup should have.
-pub(crate) const VOLUMES_TAG: &str = "volumes=";
-pub(crate) const NAMESPACE_TAG: &str = "namespace=";
-pub(crate) const CLUSTER_TAG: &str = "cluster=";
+/// On the snapshot of the cluster: the number of volumes that the backup should have, and the rest of its [`Description`].
+const VOLUMES_TAG: &str = "volumes=";
+const SKIPPED_TAG: &str = "skipped=";
+const NAMESPACE_TAG: &str = "namespace=";
+const CLUSTER_TAG: &str = "cluster=";
+const CLUSTER_NAME_TAG: &str = "cluster-name=";
+const CA_TAG: &str = "ca=";
 /// The path of a draft's snapshot begins with it, so that restic's `--path` does not select a draft.
 pub(crate) const DRAFTS: &str = "/incomplete";
 
@@ -66,6 +69,40 @@ pub struct Scope {
     pub namespace: Option<String>,
 }
 
+/// What a new backup says about itself.
+#[derive(Clone, Debug)]
+pub struct Description {
+    /// Its name.
+    pub name: String,
+    /// When it began.
+    pub time: Timestamp,
+    /// What it was meant to hold.
+    pub scope: Scope,
+    /// The name of its cluster.
+    pub cluster_name: String,
+    /// A hash of the cluster's CA.
+    pub ca: Option<String>,
+    /// The number of volumes that it lacks.
+    pub missing: usize,
+    /// The number of claims that it was not meant to hold.
+    pub skipped: usize,
+}
+
+impl Description {
+    /// The tags of the cluster's snapshot, in a backup that has so many volumes.
+    pub(crate) fn tags(&self, volumes: usize) -> impl Iterator<Item = String> {
+        let tags = [
+            (VOLUMES_TAG, Some((volumes + self.missing).to_string())),
+            (SKIPPED_TAG, Some(self.skipped.to_string())),
+            (NAMESPACE_TAG, self.scope.namespace.clone()),
+            (CLUSTER_TAG, Some(self.scope.cluster.clone())),
+            (CLUSTER_NAME_TAG, Some(self.cluster_name.clone())),
+            (CA_TAG, self.ca.clone()),
+        ];
+        tags.into_iter().filter_map(|(prefix, value)| Some(format!("{prefix}{}", value?)))
+    }
+}
+
 /// A tree in the repository.
 #[derive(Clone, Debug)]
 pub struct Saved {
@@ -83,6 +120,11 @@ impl Saved {
     /// The length of its files.
     pub fn bytes(&self) -> u64 {
         self.snapshot.summary.as_ref().map_or(0, |summary| summary.total_bytes_processed)
+    }
+
+    /// The number of its files.
+    pub fn files(&self) -> u64 {
+        self.snapshot.summary.as_ref().map_or(0, |summary| summary.total_files_processed)
     }
 
     /// A hash of all its files.
@@ -106,12 +148,20 @@ pub struct Backup {
     pub volumes: Vec<Saved>,
     /// The number of volumes that it lacks.
     pub missing: usize,
+    /// The number of claims that it was not meant to hold.
+    pub skipped: usize,
+    /// The latest name of its cluster, or else the host that made that cluster's first backup.
+    pub cluster_name: String,
+    /// A hash of the cluster's CA; an earlier release does not record it.
+    pub ca: Option<String>,
+    /// Its trees of which the repository has lost data.
+    pub damaged: Vec<TreePath>,
 }
 
 impl Backup {
-    /// Whether it has all volumes of its scope.
+    /// Whether it has all volumes of its scope, and all of their data.
     pub fn is_whole(&self) -> bool {
-        self.missing == 0
+        self.missing == 0 && self.damaged.is_empty()
     }
 }
 
@@ -134,6 +184,10 @@ pub(crate) fn backups(snapshots: &[SnapshotFile]) -> Vec<Backup> {
             name: name.to_owned(),
             time: cluster.snapshot.time.timestamp(),
             scope: Scope { cluster: text(CLUSTER_TAG).unwrap_or_default(), namespace: text(NAMESPACE_TAG) },
+            skipped: text(SKIPPED_TAG).and_then(|count| count.parse().ok()).unwrap_or(0),
+            cluster_name: text(CLUSTER_NAME_TAG).unwrap_or_default(),
+            ca: text(CA_TAG),
+            damaged: Vec::new(),
             missing: expected.saturating_sub(trees.len()),
             volumes: trees.into_values().collect(),
             cluster,
@@ -141,25 +195,14 @@ pub(crate) fn backups(snapshots: &[SnapshotFile]) -> Vec<Backup> {
     };
     let mut backups: Vec<_> = by_name.into_iter().filter_map(backup).collect();
     backups.sort_by_key(|backup| backup.time);
-    backups
-}
-
-/// Those of the backups, which are sorted by time, that a retention of `keep` does not need.
-///
-/// Each scope keeps its newest `keep` whole backups, and at least one. Partial ones do not count: the newest `keep` of them
-/// stay until a later backup is whole.
-pub fn surplus(backups: &[Backup], keep: usize) -> Vec<&Backup> {
-    let mut newer: BTreeMap<&Scope, (usize, usize)> = BTreeMap::new();
-    let mut surplus = Vec::new();
-    for backup in backups.iter().rev() {
-        let (whole, partial) = newer.entry(&backup.scope).or_default();
-        let is_superseded = !backup.is_whole() && *whole > 0;
-        let count = if backup.is_whole() { whole } else { partial };
-        *count += 1;
-        if is_superseded || *count > keep.max(1) {
-            surplus.push(backup);
+    let mut names = BTreeMap::new();
+    for backup in &backups {
+        let name =
+            names.entry(backup.scope.cluster.clone()).or_insert_with(|| backup.cluster.node().to_owned());
+        if !backup.cluster_name.is_empty() {
+            name.clone_from(&backup.cluster_name);
         }
     }
-    surplus.reverse();
-    surplus
+    backups.iter_mut().for_each(|backup| backup.cluster_name.clone_from(&names[&backup.scope.cluster]));
+    backups
 }

@@ -4,6 +4,8 @@ use std::io;
 
 use rustic_core::RusticError;
 
+use crate::lock::LockOwner;
+
 /// Why an operation on a repository failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -17,17 +19,13 @@ pub enum Error {
     #[error("the passphrase is wrong for the repository at {0}")]
     WrongPassphrase(String),
     /// Another program is using the repository.
-    #[error("the repository is locked by process {pid} on {host} since {since:.0}")]
-    Locked {
-        /// Its machine.
-        host: String,
-        /// Its process.
-        pid: u32,
-        /// When it last renewed the lock.
-        since: jiff::Timestamp,
-    },
+    #[error(
+        "the repository is locked by {0}; if that process has ended, run `isopod backup unlock`, or wait until its lock \
+         lapses after 30 minutes"
+    )]
+    Locked(LockOwner),
     /// Others may have pruned the repository meanwhile.
-    #[error("the lock of the repository could not be renewed in time")]
+    #[error("the lock of the repository was removed, or could not be renewed in time")]
     LockLost,
     /// The directory or bucket failed.
     #[error("failed to {action} {path}: {cause}")]
@@ -45,6 +43,13 @@ pub enum Error {
     /// Its content is not what it should be.
     #[error("the repository is damaged: {0}")]
     Damaged(String),
+    /// The backups of these names lack data.
+    #[error(
+        "the repository is damaged, and these backups cannot be restored: {}; put its lost files back, or remove them with \
+         `isopod backup delete`",
+        .0.join(" ")
+    )]
+    DamagedBackups(Vec<String>),
 }
 
 impl Error {

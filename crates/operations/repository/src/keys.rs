@@ -1,14 +1,19 @@
-//! The files of a repository that `rustic_core` has no functions for: locks, and a key whose derivation needs little
-//! memory.
+//! restic's encryption, and a key whose derivation needs little memory.
 
 use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
 use aes256ctr_poly1305aes::aead::Aead;
 use rustic_core::repofile::{KeyFile, MasterKey};
+use rustic_core::{FileType, Id};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 
+use crate::backend::path;
 use crate::error::Error;
 use crate::store::Store;
 
+/// The first byte of a file that is compressed.
+const ZSTD: u8 = 2;
 const NONCE_BYTES: usize = 16;
 /// scrypt's cost, which takes 32 MiB. The library's own takes the same time and 128 MiB.
 const LOG_N: u8 = 15;
@@ -37,13 +42,37 @@ impl Cipher {
         let (nonce, rest) = sealed.split_first_chunk::<NONCE_BYTES>()?;
         self.0.decrypt(nonce.into(), rest).ok()
     }
+
+    /// Decodes a lock, an index or a snapshot. `None` if it is damaged.
+    pub(crate) fn open_file<T: DeserializeOwned>(&self, sealed: &[u8]) -> Option<T> {
+        let plain = self.open(sealed)?;
+        match plain.split_first()? {
+            (&ZSTD, rest) => serde_json::from_slice(&zstd::stream::decode_all(rest).ok()?).ok(),
+            _ => serde_json::from_slice(&plain).ok(),
+        }
+    }
+
+    /// Encodes one, compressed if there is a `level`.
+    pub(crate) fn seal_file(&self, value: &impl Serialize, level: Option<i32>) -> Vec<u8> {
+        let json = serde_json::to_vec(value).expect("the files are JSON");
+        match level.and_then(|level| zstd::bulk::compress(&json, level).ok()) {
+            Some(compressed) => self.seal(&[&[ZSTD], &compressed[..]].concat()),
+            None => self.seal(&json),
+        }
+    }
 }
 
-/// Stores a file under its hash, and returns its path.
-pub(crate) fn store_by_hash(store: &dyn Store, folder: &str, content: Vec<u8>) -> Result<String, Error> {
-    let path = format!("{folder}/{:x}", Sha256::digest(&content));
+/// The name of a blob or a file.
+pub(crate) fn hash(content: &[u8]) -> Id {
+    Id::new(Sha256::digest(content).into())
+}
+
+/// Stores a file under its hash.
+pub(crate) fn store_by_hash(store: &dyn Store, kind: FileType, content: Vec<u8>) -> Result<Id, Error> {
+    let id = hash(&content);
+    let path = path(kind, &id);
     store.write(&path, &[content.into()]).map_err(Error::store("write", &path))?;
-    Ok(path)
+    Ok(id)
 }
 
 /// Stores a new master key, encrypted with the passphrase.
@@ -62,6 +91,6 @@ pub(crate) fn create(store: &dyn Store, passphrase: &str) -> Result<MasterKey, E
         data: Cipher::new(&key).seal(&serde_json::to_vec(&master).expect("a key is JSON")),
         salt: salt.to_vec(),
     };
-    store_by_hash(store, "keys", serde_json::to_vec(&file).expect("a key is JSON"))?;
+    store_by_hash(store, FileType::Key, serde_json::to_vec(&file).expect("a key is JSON"))?;
     Ok(master)
 }

@@ -1,4 +1,7 @@
-//! Backups in a restic repository, which `rustic_core` reads and writes.
+//! Backups in a restic repository, which `rustic_core` creates, opens, checks and prunes.
+//!
+//! Packs and their index are written and read here. The library's archiver reads holes as zeros, hands each small file
+//! through five threads, and trusts an index whose packs are gone.
 //!
 //! A [`Backup`] is one restic snapshot of each volume, at `/volumes/NAMESPACE/CLAIM`, and one of `/cluster`, which is
 //! written last. Tags tie them together, so they survive `restic copy`. Until a tree is known to be whole, its snapshot is
@@ -9,22 +12,30 @@
 
 #![warn(missing_docs)]
 
+mod archive;
 mod backend;
 mod catalog;
+mod chunks;
+mod damage;
 mod error;
+mod index;
 mod keys;
 mod lock;
 mod node;
+mod pack;
+mod prune;
 mod repository;
 mod restore;
+mod retention;
 mod save;
 mod store;
-mod turns;
 
-pub use catalog::{Backup, Saved, Scope, TreePath, surplus};
+pub use catalog::{Backup, Description, Saved, Scope, TreePath};
+pub use chunks::Stream;
+pub use damage::{Findings, Share, Verification};
 pub use error::Error;
-pub use lock::Holder;
+pub use lock::{Holder, LockOwner};
 pub use repository::{Access, Repository};
+pub use retention::Retention;
 pub use save::{Baseline, Draft};
 pub use store::{Directory, Store};
-pub use turns::Stream;

@@ -3,11 +3,11 @@
 //! A lock is a file that is renewed every five minutes. It is stale after thirty, or as soon as its process has ended
 //! on this machine. Each side writes its lock and then looks for the other's.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::thread::JoinHandle;
 use std::time::Duration;
+use std::{fmt, io};
 
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
@@ -16,7 +16,7 @@ use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::keys::{Cipher, store_by_hash};
+use crate::keys::{Cipher, hash};
 use crate::store::Store;
 
 const FOLDER: &str = "locks";
@@ -24,9 +24,6 @@ const RENEWAL: Duration = Duration::from_secs(5 * 60);
 const STALE: SignedDuration = SignedDuration::from_mins(30);
 /// A holder gives up this long before others may ignore its lock, which allows for their clocks.
 const MARGIN: SignedDuration = SignedDuration::from_mins(8);
-/// The first byte of a file that is compressed.
-const ZSTD: u8 = 2;
-const LOCK_BYTES_MAX: usize = 64 << 10;
 
 /// The program that uses a repository.
 #[derive(Clone)]
@@ -37,6 +34,26 @@ pub struct Holder {
     pub pid: u32,
     /// Its clock.
     pub now: Arc<dyn Fn() -> Timestamp + Send + Sync>,
+}
+
+/// The program that has written a lock.
+#[derive(Clone, Debug)]
+pub struct LockOwner {
+    host: String,
+    pid: u32,
+    renewed: Timestamp,
+}
+
+impl fmt::Display for LockOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "process {} on {} since {:.0}", self.pid, self.host.escape_debug(), self.renewed)
+    }
+}
+
+impl From<LockFile> for LockOwner {
+    fn from(lock: LockFile) -> Self {
+        Self { host: lock.hostname, pid: lock.pid, renewed: lock.time }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -60,8 +77,10 @@ impl Locks {
     fn write(&self, exclusive: bool) -> Result<(String, Timestamp), Error> {
         let Holder { host, pid, now } = &self.holder;
         let file = LockFile { time: now(), exclusive, hostname: host.clone(), pid: *pid };
-        let sealed = self.cipher.seal(&serde_json::to_vec(&file).expect("a lock is JSON"));
-        Ok((store_by_hash(&*self.store, FOLDER, sealed)?, file.time))
+        let sealed = self.cipher.seal_file(&file, None);
+        let path = format!("{FOLDER}/{}", hash(&sealed).to_hex().as_str());
+        self.store.write(&path, &[sealed.into()]).map_err(Error::store("write", &path))?;
+        Ok((path, file.time))
     }
 
     /// The locks with their paths. One that cannot be decoded was never written whole.
@@ -78,7 +97,7 @@ impl Locks {
                     }
                     read => {
                         let sealed = read.map_err(Error::store("read", &path))?;
-                        locks.extend(self.decode(&sealed).map(|lock| (path, lock)));
+                        locks.extend(self.cipher.open_file::<LockFile>(&sealed).map(|lock| (path, lock)));
                     }
                 }
             }
@@ -91,12 +110,18 @@ impl Locks {
         Ok(files.iter().all(|(listed, _)| listed != name))
     }
 
-    fn decode(&self, sealed: &[u8]) -> Option<LockFile> {
-        let plain = self.cipher.open(sealed)?;
-        match plain.split_first()? {
-            (&ZSTD, rest) => serde_json::from_slice(&zstd::bulk::decompress(rest, LOCK_BYTES_MAX).ok()?).ok(),
-            _ => serde_json::from_slice(&plain).ok(),
+    /// Removes the locks, except those of processes that run on this machine. Returns the owners of both.
+    pub(crate) fn remove_foreign(&self) -> Result<(Vec<LockOwner>, Vec<LockOwner>), Error> {
+        let (mut removed, mut kept) = (Vec::new(), Vec::new());
+        for (path, lock) in self.all()? {
+            if lock.hostname == self.holder.host && !self.is_stale(&lock) {
+                kept.push(lock.into());
+            } else {
+                self.store.remove(&path).map_err(Error::store("remove", &path))?;
+                removed.push(lock.into());
+            }
         }
+        Ok((removed, kept))
     }
 
     fn is_stale(&self, lock: &LockFile) -> bool {
@@ -118,7 +143,7 @@ impl Locks {
             if self.is_stale(&lock) {
                 stale.push(path);
             } else if exclusive || lock.exclusive {
-                return Err(Error::Locked { host: lock.hostname, pid: lock.pid, since: lock.time });
+                return Err(Error::Locked(lock.into()));
             }
         }
         Ok(stale)
@@ -126,29 +151,41 @@ impl Locks {
 
     /// Takes a lock. An exclusive one removes those that are stale.
     pub(crate) fn acquire(self: &Arc<Self>, exclusive: bool) -> Result<Lock, Error> {
-        let current = Arc::new(Mutex::new(self.write(exclusive)?));
-        let own = current.lock().0.clone();
-        let (stop, stopped) = mpsc::sync_channel::<()>(0);
-        let (locks, shared) = (self.clone(), current.clone());
-        let renewing = std::thread::spawn(move || {
-            while stopped.recv_timeout(RENEWAL) == Err(RecvTimeoutError::Timeout) {
-                // A lock that has lapsed stays lost. A failed renewal is repeated next time.
-                let is_held = locks.is_recent(shared.lock().1);
-                if let Some(Ok(renewed)) = is_held.then(|| locks.write(exclusive)) {
-                    let (old, _) = std::mem::replace(&mut *shared.lock(), renewed);
-                    let _ = locks.store.remove(&old);
-                }
-            }
-        });
-        let lock = Lock { locks: self.clone(), current, renewing: Some((stop, renewing)) };
+        let lock = self.announce(exclusive)?;
+        let own = lock.current.lock().0.clone();
         for path in self.check(exclusive, &own)?.iter().filter(|_| exclusive) {
             self.store.remove(path).map_err(Error::store("remove", path))?;
         }
         Ok(lock)
     }
 
-    fn is_recent(&self, renewed: Timestamp) -> bool {
-        (self.holder.now)().duration_since(renewed) < STALE - MARGIN
+    /// Writes a lock and keeps it current, whatever others there are.
+    pub(crate) fn announce(self: &Arc<Self>, exclusive: bool) -> Result<Lock, Error> {
+        let current = Arc::new(Mutex::new(self.write(exclusive)?));
+        let (stop, stopped) = mpsc::sync_channel::<()>(0);
+        let (locks, shared) = (self.clone(), current.clone());
+        let renewing = std::thread::spawn(move || {
+            while stopped.recv_timeout(RENEWAL) == Err(RecvTimeoutError::Timeout) {
+                // A lock that has lapsed stays lost. A failed renewal is repeated next time.
+                let is_held = locks.confirm(&shared).is_ok();
+                if let Some(Ok(renewed)) = is_held.then(|| locks.write(exclusive)) {
+                    let (old, _) = std::mem::replace(&mut *shared.lock(), renewed);
+                    let _ = locks.store.remove(&old);
+                }
+            }
+        });
+        Ok(Lock { locks: self.clone(), current, renewing: Some((stop, renewing)) })
+    }
+
+    fn confirm(&self, current: &Mutex<(String, Timestamp)>) -> Result<(), Error> {
+        // A renewal waits meanwhile, so that it does not remove this file.
+        let current = current.lock();
+        let (path, renewed) = &*current;
+        match self.store.read(path, None) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::store("read", path)(error)),
+            Ok(_) if (self.holder.now)().duration_since(*renewed) < STALE - MARGIN => Ok(()),
+            _ => Err(Error::LockLost),
+        }
     }
 }
 
@@ -161,9 +198,9 @@ pub(crate) struct Lock {
 }
 
 impl Lock {
-    /// Fails if others may have taken it for stale, as after a suspend.
+    /// Fails if it was removed, or others may have taken it for stale, as after a suspend.
     pub(crate) fn confirm(&self) -> Result<(), Error> {
-        if self.locks.is_recent(self.current.lock().1) { Ok(()) } else { Err(Error::LockLost) }
+        self.locks.confirm(&self.current)
     }
 }
 

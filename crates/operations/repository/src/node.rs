@@ -34,7 +34,7 @@ pub(crate) fn from_item(item: &Item, name: &OsStr) -> io::Result<Node> {
     };
     let special = SPECIAL_BITS.iter().filter(|(linux, _)| metadata.mode & linux != 0).map(|(_, go)| go);
     let modified = timestamp((metadata.modified_seconds, metadata.modified_nanos));
-    // The library takes a file for unchanged if its parent has the same ctime, or none.
+    // A later backup takes a file with the same ctime for unchanged.
     let unique = || Timestamp::from_nanosecond(rand::random_range(0..1 << 56)).unwrap_or_default();
     let changed = match kind {
         Kind::File { .. } => version.changed.map_or_else(unique, timestamp),
@@ -63,6 +63,12 @@ pub(crate) fn from_item(item: &Item, name: &OsStr) -> io::Result<Node> {
         ..Default::default()
     };
     Ok(Node::new_node(name, node_type, meta))
+}
+
+/// A directory above the root of a tree.
+pub(crate) fn ancestor(name: &OsStr) -> Node {
+    let meta = rustic_core::repofile::Metadata { mode: Some(DIRECTORY | 0o755), ..Default::default() };
+    Node::new_node(name, NodeType::Dir, meta)
 }
 
 /// The item of a node at `path`. `None` for a socket or a device, which only restic itself stores.

@@ -1,23 +1,23 @@
 //! Sends a saved tree as a stream.
 
-use std::collections::{HashMap, hash_map};
+use std::collections::{HashMap, HashSet, hash_map};
 use std::io::Write;
 use std::path::{Component, Path};
 
 use isopod_tree_copy::{DEPTH_MAX, Kind};
 use isopod_tree_transfer::{Item, Listing, Sender};
 use pariter::IteratorExt;
+use rustic_core::DataId;
 use rustic_core::repofile::{BlobType, Node, SnapshotFile};
-use rustic_core::{DataId, Id};
-use sha2::{Digest, Sha256};
 
 use crate::catalog::{Saved, TreePath};
+use crate::chunks::zeros_length;
 use crate::error::Error;
 use crate::node;
 use crate::repository::Repository;
 
-/// How many blobs are fetched at once from a remote store.
-const REMOTE_THREADS: usize = 8;
+/// What a file takes of a disk at least.
+const BLOCK_BYTES: u64 = 4096;
 
 /// Receives each item of a tree with the blobs of its content.
 type Visitor<'a> = dyn FnMut(Item, &[DataId]) -> Result<(), Error> + 'a;
@@ -56,19 +56,21 @@ impl Repository {
             Ok(listing.push(&item)?)
         })?;
         to.listing(&listing)?;
-        let threads = match self.backend.store.is_remote() {
-            true => REMOTE_THREADS,
-            false => std::thread::available_parallelism().map_or(1, usize::from),
-        };
         let mut done = listing.bytes() - listing.sent_bytes();
         std::thread::scope(|scope| {
-            let fetch = |id| self.blob(id);
+            let fetch = |id: &DataId| self.blob(BlobType::Data, id);
+            let stored = blobs.iter().filter(|id| zeros_length(id).is_none());
             let mut data =
-                blobs.iter().parallel_map_scoped_custom(scope, |options| options.threads(threads), fetch);
+                stored.parallel_map_scoped_custom(scope, |options| options.threads(self.threads()), fetch);
+            let mut ids = blobs.iter();
             for (item, count) in listing.items().filter(|item| item.is_sent).zip(counts) {
                 let mut offset = 0;
-                for blob in data.by_ref().take(count) {
-                    let blob = blob?;
+                for id in ids.by_ref().take(count) {
+                    if let Some(hole) = zeros_length(id) {
+                        offset += hole;
+                        continue;
+                    }
+                    let blob = data.next().expect("each other blob is fetched")?;
                     to.data(offset, &blob)?;
                     offset += blob.len() as u64;
                     progress(done + offset, listing.bytes());
@@ -83,12 +85,52 @@ impl Repository {
         })
     }
 
-    fn blob(&self, id: &DataId) -> Result<bytes::Bytes, Error> {
-        let blob = self.backend.outcome(self.indexed()?.cat_blob(BlobType::Data, id.to_hex().as_str()))?;
-        match Id::new(Sha256::digest(&blob).into()) == **id {
-            true => Ok(blob),
-            false => Err(Error::Damaged(format!("blob {id} has the wrong content"))),
+    /// The disk space that a restored tree takes. Unless that is `exact`, holes and hard links count as data.
+    ///
+    /// # Errors
+    /// The repository is damaged, or the store fails.
+    pub fn disk_bytes(&self, saved: &Saved, exact: bool) -> Result<u64, Error> {
+        if !exact {
+            return Ok(saved.bytes().saturating_add(saved.files() * BLOCK_BYTES));
         }
+        let (mut bytes, mut linked) = (0, HashSet::new());
+        self.walk(&saved.snapshot, &saved.place, &mut |item, content| {
+            if item.version.links < 2 || linked.insert(item.version.inode) {
+                let holes: u64 = content.iter().filter_map(|id| zeros_length(id)).sum();
+                bytes += item.size().saturating_sub(holes).next_multiple_of(BLOCK_BYTES);
+            }
+            Ok(())
+        })?;
+        Ok(bytes)
+    }
+
+    /// The content of a file in the root of a tree.
+    ///
+    /// # Errors
+    /// The tree has no such file, or the store fails.
+    pub fn file(&self, saved: &Saved, name: &str) -> Result<Vec<u8>, Error> {
+        let ids = self.node(&saved.snapshot, &saved.place.path().join(name))?.content.unwrap_or_default();
+        Ok(ids.iter().map(|id| self.blob(BlobType::Data, id)).collect::<Result<Vec<_>, _>>()?.concat())
+    }
+
+    /// The length of such a file.
+    ///
+    /// # Errors
+    /// As [`Self::file`].
+    pub fn file_bytes(&self, saved: &Saved, name: &str) -> Result<u64, Error> {
+        Ok(self.node(&saved.snapshot, &saved.place.path().join(name))?.meta.size)
+    }
+
+    fn node(&self, snapshot: &SnapshotFile, path: &Path) -> Result<Node, Error> {
+        let absent = || Error::Damaged(format!("a snapshot lacks {}", path.display()));
+        let (mut tree, mut node) = (Some(snapshot.tree), None);
+        for name in path.iter().skip(1) {
+            let id = tree.ok_or_else(absent)?;
+            let child =
+                self.tree(&id)?.nodes.into_iter().find(|child| *child.name() == *name).ok_or_else(absent)?;
+            (tree, node) = (child.subtree, Some(child));
+        }
+        node.ok_or_else(absent)
     }
 
     /// Visits the items of a tree in the order of a listing.
@@ -98,7 +140,7 @@ impl Repository {
         place: &TreePath,
         visit: &mut Visitor<'_>,
     ) -> Result<(), Error> {
-        let root = self.backend.outcome(self.indexed()?.node_from_path(snapshot.tree, &place.path()))?;
+        let root = self.node(snapshot, &place.path())?;
         if !root.is_dir() {
             return Err(Error::Damaged(format!("{} is not a directory", place.path().display())));
         }
@@ -109,7 +151,7 @@ impl Repository {
         let Some(item) = node::to_item(node, path.to_owned()) else { return Ok(()) };
         visit(item, node.content.as_deref().unwrap_or_default())?;
         let Some(subtree) = node.subtree.filter(|_| node.is_dir()) else { return Ok(()) };
-        for child in self.backend.outcome(self.indexed()?.get_tree(&subtree))?.nodes {
+        for child in self.tree(&subtree)?.nodes {
             let name = child.name();
             let is_name = Path::new(&name).components().eq([Component::Normal(&name)]);
             if !is_name || depth > DEPTH_MAX {

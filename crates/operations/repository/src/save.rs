@@ -1,22 +1,23 @@
 //! Saves the trees of a stream.
 
+use std::collections::HashMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use isopod_tree_copy::{Kind, invalid};
-use isopod_tree_transfer::{Item, KnownFiles, Listing};
-use jiff::Timestamp;
+use isopod_tree_transfer::{Fingerprint, Item, KnownFiles, Listing};
 use jiff::tz::TimeZone;
-use rustic_core::repofile::{SnapshotFile, SnapshotId};
-use rustic_core::{BackupOptions, ErrorKind, ReadSource, ReadSourceEntry, RusticError, RusticResult};
+use rustic_core::repofile::{BlobType, SnapshotFile, SnapshotSummary};
+use rustic_core::{DataId, FileType};
 
-use crate::backend::Backend;
-use crate::catalog::{BACKUP_TAG, CLUSTER_TAG, NAMESPACE_TAG, OWN_TAG, Scope, TreePath, VOLUMES_TAG};
+use crate::archive::{Archived, Archiver, NewBlobs, Step};
+use crate::catalog::{BACKUP_TAG, Description, OWN_TAG, TreePath};
+use crate::chunks::{Boundaries, FileChunks, Stream};
+use crate::damage::Share;
 use crate::error::Error;
-use crate::node;
+use crate::keys::store_by_hash;
 use crate::repository::Repository;
-use crate::turns::{FileReader, Stream};
 
 /// What the repository has of a tree.
 pub struct Baseline {
@@ -24,7 +25,16 @@ pub struct Baseline {
     pub known: KnownFiles,
     place: TreePath,
     node: String,
-    parents: Vec<SnapshotId>,
+    /// The part of `blobs` that each of those files has.
+    contents: HashMap<Fingerprint, Range<u32>>,
+    blobs: Vec<DataId>,
+}
+
+impl Baseline {
+    fn content(&self, item: &Item) -> Option<Vec<DataId>> {
+        let range = self.contents.get(&item.fingerprint()?)?;
+        Some(self.blobs[range.start as usize..range.end as usize].to_vec())
+    }
 }
 
 /// A tree that is saved, but not part of a backup yet.
@@ -52,32 +62,39 @@ impl Repository {
     ///
     /// # Errors
     /// The store fails.
-    pub fn baseline(&self, place: &TreePath, node: &str) -> Result<Baseline, Error> {
-        let indexed = self.indexed()?;
-        let mut baseline = Baseline {
-            known: KnownFiles::default(),
-            place: place.clone(),
-            node: node.to_owned(),
-            parents: Vec::new(),
-        };
+    pub fn baseline(&mut self, place: &TreePath, node: &str) -> Result<Baseline, Error> {
+        let (baseline, is_damaged) = self.read_baseline(place, node)?;
+        // The new backup would otherwise rely on the same unreadable directories.
+        if is_damaged && !self.verify(&Share::Trees)?.damaged_packs.is_empty() {
+            return Ok(self.read_baseline(place, node)?.0);
+        }
+        Ok(baseline)
+    }
+
+    /// Also returns whether a directory could not be read. The baseline then lacks the files from there on.
+    fn read_baseline(&self, place: &TreePath, node: &str) -> Result<(Baseline, bool), Error> {
+        let (mut known, mut contents, mut blobs, mut is_damaged) =
+            (KnownFiles::default(), HashMap::new(), Vec::new(), false);
         for path in [place.draft_path(), place.path()] {
             let Some(parent) = self.own_snapshots(&path, node).next_back() else { continue };
-            let mut known = baseline.known.clone();
             let read = self.walk(parent, place, &mut |item, content| {
-                if content.iter().all(|id| indexed.get_index_entry(id).is_ok()) {
+                let is_stored = content.iter().all(|id| self.index.find(BlobType::Data, id).is_some());
+                if let Some(fingerprint) = item.fingerprint().filter(|_| is_stored) {
                     known.add(&item);
+                    contents.entry(fingerprint).or_insert_with(|| {
+                        let start = blobs.len() as u32;
+                        blobs.extend_from_slice(content);
+                        start..blobs.len() as u32
+                    });
                 }
                 Ok(())
             });
             match read {
-                // The new backup does without it.
-                Err(Error::Damaged(_)) => continue,
+                Err(Error::Damaged(_)) => is_damaged = true,
                 read => read?,
             }
-            baseline.known = known;
-            baseline.parents.push(parent.id);
         }
-        Ok(baseline)
+        Ok((Baseline { known, place: place.clone(), node: node.to_owned(), contents, blobs }, is_damaged))
     }
 
     fn own_snapshots<'a>(
@@ -95,81 +112,99 @@ impl Repository {
     ///
     /// # Errors
     /// The stream or the store fails.
-    pub fn save(&self, baseline: &Baseline, listing: Listing, stream: &Stream) -> Result<Draft, Error> {
-        let Baseline { place, node, parents, .. } = baseline;
-        let others = validate(&listing, &baseline.known)
-            .inspect_err(|error| stream.fail(invalid(error.to_string())))?;
+    pub fn save(
+        &mut self,
+        baseline: Baseline,
+        listing: &Listing,
+        stream: &mut Stream,
+    ) -> Result<Draft, Error> {
+        let others = validate(listing, &baseline.known)?;
+        let mut summary = SnapshotSummary::default();
+        let (archived, verdict) = self.archive(&baseline, listing, stream)?;
+        for (file, packs) in &archived.indexes {
+            summary.data_added_packed += packs.iter().map(|pack| u64::from(pack.bytes())).sum::<u64>();
+            self.index.add(*file, packs);
+        }
+        (summary.total_files_processed, summary.total_bytes_processed) = (archived.files, archived.bytes);
         let mut snapshot = SnapshotFile {
             time: (self.locks.holder.now)().to_zoned(TimeZone::UTC),
             program_version: concat!("isopod ", env!("CARGO_PKG_VERSION")).to_owned(),
-            hostname: node.clone(),
+            hostname: baseline.node,
+            tree: archived.root.into(),
+            summary: Some(summary),
             ..SnapshotFile::default()
         };
         snapshot.tags.add(OWN_TAG.to_owned());
-        let mut options = BackupOptions::default().no_scan(true);
-        // In rustic_core 0.13 this has the opposite meaning: it compares the inodes. A test notices if that changes.
-        options.parent_opts.ignore_inode = true;
-        options.parent_opts.force = parents.is_empty();
-        options.parent_opts.parents = parents.iter().map(|id| id.to_hex().to_string()).collect();
-        let source =
-            Source { listing, root: place.path(), stream: stream.clone(), backend: self.backend.clone() };
-        let saved = self.indexed()?.archive(&options, &source, snapshot, &[place.draft_path()]);
-        let snapshot = self
-            .backend
-            .outcome(saved)
-            .inspect_err(|_| stream.fail(io::Error::other("the repository failed")))?;
-        let is_consistent = stream.end_tree()?;
-        // The library skips a file that it fails to save.
-        let has_all =
-            snapshot.summary.as_ref().is_some_and(|summary| summary.total_files_processed == others);
-        if is_consistent && !has_all {
-            return Err(Error::Damaged(format!("not all files of {} were saved", place.path().display())));
-        }
-        Ok(Draft { is_consistent, place: place.clone(), snapshot })
+        snapshot.paths.add(baseline.place.draft_path().display().to_string());
+        let sealed = self.locks.cipher.seal_file(&snapshot, self.compression());
+        snapshot.id = store_by_hash(&*self.backend.store, FileType::Snapshot, sealed)?.into();
+        self.snapshots.push(snapshot.clone());
+        Ok(Draft { is_consistent: verdict? && archived.files == others, place: baseline.place, snapshot })
     }
 
-    /// Makes a backup of consistent drafts. One is that of [`TreePath::Cluster`], and `missing` volumes have none.
+    /// Also returns the stream's verdict. After its failure, the tree has what was sent until then and what was known.
+    fn archive(
+        &self,
+        baseline: &Baseline,
+        listing: &Listing,
+        stream: &mut Stream,
+    ) -> Result<(Archived, io::Result<bool>), Error> {
+        let (mut boundaries, new_blobs) = (Boundaries::of(self.open.config())?, NewBlobs::default());
+        std::thread::scope(|scope| {
+            let (mut archiver, mut failure) =
+                (Archiver::new(scope, self, &new_blobs, baseline.place.path()), None);
+            for item in listing.items() {
+                if !item.is_sent {
+                    let content = baseline.content(&item);
+                    archiver.push(Step::Item(item, content))?;
+                } else if failure.is_none() {
+                    let mut chunks = FileChunks::new(item.size());
+                    archiver.push(Step::Item(item, None))?;
+                    while let Some(chunk) = chunks.next(stream, &mut boundaries).transpose() {
+                        match chunk {
+                            Ok(chunk) => archiver.push(Step::Chunk(chunk))?,
+                            Err(error) => {
+                                failure = Some(error).filter(|error| error.kind() != io::ErrorKind::NotFound);
+                                archiver.push(Step::Discard)?;
+                                break;
+                            }
+                        }
+                    }
+                }
+            }
+            Ok((archiver.finish()?, failure.map_or_else(|| stream.end_tree(), Err)))
+        })
+    }
+
+    /// Makes a backup of consistent drafts. One is that of [`TreePath::Cluster`].
     ///
     /// # Errors
-    /// The store fails, or the lock was lost.
-    pub fn publish(
-        &mut self,
-        name: &str,
-        time: Timestamp,
-        scope: &Scope,
-        drafts: Vec<Draft>,
-        missing: usize,
-    ) -> Result<(), Error> {
+    /// The store fails or has lost files meanwhile, or the lock was lost.
+    pub fn publish(&mut self, description: &Description, drafts: Vec<Draft>) -> Result<(), Error> {
         assert!(drafts.iter().all(|draft| draft.is_consistent), "a backup has only consistent trees");
-        let expected = drafts.len().saturating_sub(1) + missing;
+        let count = drafts.len().saturating_sub(1);
         let (mut cluster, mut volumes, mut obsolete) = (Vec::new(), Vec::new(), Vec::new());
         for Draft { place, mut snapshot, .. } in drafts {
-            obsolete.push(snapshot.id);
             obsolete
                 .extend(self.own_snapshots(&place.draft_path(), &snapshot.hostname).map(|draft| draft.id));
             snapshot.paths = Default::default();
             snapshot.paths.add(place.path().display().to_string());
-            (snapshot.time, snapshot.parent, snapshot.parents) =
-                (time.to_zoned(TimeZone::UTC), None, Vec::new());
-            snapshot.tags.add(format!("{BACKUP_TAG}{name}"));
+            snapshot.time = description.time.to_zoned(TimeZone::UTC);
+            snapshot.tags.add(format!("{BACKUP_TAG}{}", description.name));
             if place == TreePath::Cluster {
-                snapshot.tags.add(format!("{VOLUMES_TAG}{expected}"));
-                snapshot.tags.add(format!("{CLUSTER_TAG}{}", scope.cluster));
-                scope
-                    .namespace
-                    .iter()
-                    .for_each(|namespace| snapshot.tags.add(format!("{NAMESPACE_TAG}{namespace}")));
+                description.tags(count).for_each(|tag| snapshot.tags.add(tag));
                 cluster.push(snapshot);
             } else {
                 volumes.push(snapshot);
             }
         }
+        self.index.confirm(self)?;
         self.confirm_lock()?;
         self.backend.outcome(self.open.save_snapshots(volumes))?;
         self.backend.outcome(self.open.save_snapshots(cluster))?;
         // Credentials may lack the right to delete. Pruning removes drafts too.
         let _ = self.backend.outcome(self.open.delete_snapshots(&obsolete));
-        self.load()
+        self.load_snapshots()
     }
 }
 
@@ -181,10 +216,7 @@ fn validate(listing: &Listing, known: &KnownFiles) -> io::Result<u64> {
         let (path, kind) = (&item.entry.path, &item.entry.kind);
         let parent = path.parent().unwrap_or(path);
         let has_parent = last.starts_with(parent) && (is_directory || last != parent);
-        let has_content = match kind {
-            Kind::File { .. } => item.is_sent || known.has(&item),
-            other => !matches!(other, Kind::HardLink { .. }),
-        };
+        let has_content = !matches!(kind, Kind::File { .. }) || item.is_sent || known.has(&item);
         if *path <= last || !has_parent || !has_content {
             return Err(invalid(format!("the listing is invalid at {path:?}")));
         }
@@ -193,33 +225,4 @@ fn validate(listing: &Listing, known: &KnownFiles) -> io::Result<u64> {
         last = item.entry.path;
     }
     Ok(others)
-}
-
-struct Source {
-    listing: Listing,
-    root: PathBuf,
-    stream: Stream,
-    backend: Arc<Backend>,
-}
-
-impl ReadSource for Source {
-    type Open = FileReader;
-    type Iter = Box<dyn Iterator<Item = RusticResult<ReadSourceEntry<FileReader>>> + Send>;
-
-    fn size(&self) -> RusticResult<Option<u64>> {
-        Ok(Some(self.listing.bytes()))
-    }
-
-    fn entries(&self) -> Self::Iter {
-        let (root, stream, backend, mut sent) =
-            (self.root.clone(), self.stream.clone(), self.backend.clone(), 0);
-        Box::new(self.listing.items().map(move |item: Item| {
-            let open = item.is_sent.then(|| stream.file(sent, item.size(), backend.clone()));
-            sent += u64::from(item.is_sent);
-            let path: PathBuf = root.iter().chain(&item.entry.path).collect();
-            let node = node::from_item(&item, path.file_name().unwrap_or_default());
-            let node = node.map_err(|error| RusticError::from(ErrorKind::InvalidInput, error))?;
-            Ok(ReadSourceEntry { path, node, open })
-        }))
-    }
 }

@@ -27,21 +27,36 @@ impl Content {
         Self { size, position: 0, piece: Some((0, Vec::new())) }
     }
 
-    /// Reads like [`Read::read`], with zeros for holes. Once it has returned 0, the stream is at the next file.
-    pub fn read(&mut self, from: &mut Receiver<impl Read>, buffer: &mut [u8]) -> io::Result<usize> {
+    /// The length of the hole that comes next, which may be zero.
+    pub fn hole(&mut self, from: &mut Receiver<impl Read>) -> io::Result<u64> {
         while self.piece.as_ref().is_some_and(|(start, data)| start + data.len() as u64 <= self.position) {
             self.piece = from.0.piece(self.position..self.size)?;
             if self.piece.is_none() && !from.is_present()? {
                 return Err(io::ErrorKind::NotFound.into());
             }
         }
+        Ok(self.piece.as_ref().map_or(self.size, |(start, _)| *start).saturating_sub(self.position))
+    }
+
+    /// Passes over the start of that [hole](Self::hole).
+    pub fn skip(&mut self, bytes: u64) {
+        self.position += bytes;
+    }
+
+    /// The offset of the next byte.
+    pub fn position(&self) -> u64 {
+        self.position
+    }
+
+    /// Reads like [`Read::read`], with zeros for holes. Once it has returned 0, the stream is at the next file.
+    pub fn read(&mut self, from: &mut Receiver<impl Read>, buffer: &mut [u8]) -> io::Result<usize> {
+        let hole = self.hole(from)?;
         let length = match &self.piece {
             Some((start, data)) if *start <= self.position => {
                 (&data[(self.position - start) as usize..]).read(buffer)?
             }
-            piece => {
-                let end = piece.as_ref().map_or(self.size, |(start, _)| *start);
-                let length = (end - self.position).min(buffer.len() as u64) as usize;
+            _ => {
+                let length = hole.min(buffer.len() as u64) as usize;
                 buffer[..length].fill(0);
                 length
             }

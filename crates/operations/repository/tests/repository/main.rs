@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod compat;
+mod damage;
 #[path = "../../../../support/tree-transfer/tests/tree-transfer/samples.rs"]
 mod samples;
 mod support;
@@ -14,7 +15,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use isopod_repository::{Access, Error, Holder, Repository, Stream, surplus};
+use isopod_repository::{Access, Error, Holder, Repository, Retention, Stream};
 use isopod_tree_copy::{Entry, Kind, Metadata};
 use isopod_tree_transfer::{Item, Listing, Sender, Version};
 use jiff::SignedDuration;
@@ -28,7 +29,7 @@ fn a_volume_comes_back_with_its_metadata_links_and_holes() {
     create_varied(&fixture.volume);
     setxattr(fixture.volume.join("a/none"), OsStr::from_bytes(b"user.\xff"), b"", XattrFlags::empty())
         .unwrap();
-    let mut repository = fixture.open(Access::Add).unwrap();
+    let mut repository = fixture.open(Access::Create).unwrap();
     fixture.back_up(&mut repository, "first", 0).unwrap();
     let restored = fixture.restore(&repository, "first").unwrap();
     assert_eq!(describe(&restored), describe(&fixture.volume));
@@ -39,7 +40,7 @@ fn a_volume_comes_back_with_its_metadata_links_and_holes() {
 fn a_later_backup_reads_only_changed_files_and_leaves_the_earlier_one_intact() {
     let fixture = Fixture::new();
     create_varied(&fixture.volume);
-    let (mut repository, before) = (fixture.open(Access::Add).unwrap(), describe(&fixture.volume));
+    let (mut repository, before) = (fixture.open(Access::Create).unwrap(), describe(&fixture.volume));
     fixture.back_up(&mut repository, "first", 0).unwrap();
     assert_eq!(fixture.back_up(&mut repository, "same", 0).unwrap(), 0);
     fs::write(fixture.volume.join("a/none"), "new").unwrap();
@@ -54,15 +55,15 @@ fn a_lost_connection_makes_no_backup_and_the_next_one_continues() {
     for number in 0..4 {
         fs::write(fixture.volume.join(number.to_string()), noise(number, 100_000)).unwrap();
     }
-    let mut repository = fixture.open(Access::Add).unwrap();
+    let mut repository = fixture.open(Access::Create).unwrap();
     let baseline = repository.baseline(&place(), NODE).unwrap();
     let mut bytes = support::encode(&fixture.volume, &baseline.known);
     bytes.truncate(250_000);
-    let stream = Stream::new(Cursor::new(bytes), |_| {});
-    let failed = repository.save(&baseline, stream.listing().unwrap(), &stream).err().unwrap();
+    let mut stream = Stream::new(Cursor::new(bytes), |_| {});
+    let failed = repository.save(baseline, &stream.listing().unwrap(), &mut stream).err().unwrap();
     assert_eq!(failed.to_string(), "the connection was lost");
     repository.load().unwrap();
-    assert!(repository.backups().is_empty());
+    assert!(repository.listed_backups().is_empty());
     assert_eq!(fixture.back_up(&mut repository, "second", 0).unwrap(), 200_000);
     assert_eq!(describe(&fixture.restore(&repository, "second").unwrap()), describe(&fixture.volume));
     assert_eq!(fs::read_dir(fixture.repository.join("snapshots")).unwrap().count(), 2, "no draft is left");
@@ -72,7 +73,7 @@ fn a_lost_connection_makes_no_backup_and_the_next_one_continues() {
 fn a_store_that_fills_up_at_any_write_names_the_cause_and_damages_nothing() {
     let fixture = Fixture::new();
     fs::write(fixture.volume.join("old"), "old").unwrap();
-    let (mut repository, before) = (fixture.open(Access::Add).unwrap(), describe(&fixture.volume));
+    let (mut repository, before) = (fixture.open(Access::Create).unwrap(), describe(&fixture.volume));
     fixture.back_up(&mut repository, "first", 0).unwrap();
     for writes in 0.. {
         fs::write(fixture.volume.join("new"), noise(writes, 100_000)).unwrap();
@@ -80,37 +81,53 @@ fn a_store_that_fills_up_at_any_write_names_the_cause_and_damages_nothing() {
         let outcome = fixture.back_up(&mut repository, &format!("try-{writes}"), 0);
         fixture.store.writes_left.store(i64::MAX, Ordering::SeqCst);
         repository.load().unwrap();
-        assert_eq!(repository.check(true).unwrap(), [""; 0]);
+        assert!(fixture.is_sound(&mut repository));
         let Err(error) = outcome else { break };
         assert!(error.to_string().contains("No space left on device"), "{writes}: {error}");
-        assert_eq!(repository.backups().len(), 1, "{writes}");
+        assert_eq!(repository.listed_backups().len(), 1, "{writes}");
     }
     assert_eq!(describe(&fixture.restore(&repository, "first").unwrap()), before);
 }
 
 #[test]
-fn a_damaged_pack_is_found_by_the_check_and_is_never_restored() {
+fn holes_and_further_names_of_a_file_are_not_read() {
+    use std::os::unix::fs::{FileExt, MetadataExt};
+    let (fixture, length) = (Fixture::new(), (100 << 30) + 12_345);
+    let sparse = fs::File::create(fixture.volume.join("sparse")).unwrap();
+    sparse.set_len(length).and_then(|()| sparse.write_all_at(b"needle", 77_777_777_777)).unwrap();
+    fs::hard_link(fixture.volume.join("sparse"), fixture.volume.join("twin")).unwrap();
+    let mut repository = fixture.open(Access::Create).unwrap();
+    assert_eq!(fixture.back_up(&mut repository, "first", 0).unwrap(), length);
+    assert!(repository.disk_bytes(&repository.listed_backups()[0].volumes[0], true).unwrap() < 1 << 20);
+    let (restored, mut needle) =
+        (fs::File::open(fixture.restore(&repository, "first").unwrap().join("twin")).unwrap(), [1; 8]);
+    restored.read_exact_at(&mut needle, 77_777_777_776).unwrap();
+    let found = restored.metadata().unwrap();
+    assert_eq!(
+        (&needle, found.len(), found.nlink(), found.blocks() < 1000),
+        (b"\0needle\0", length, 2, true)
+    );
+}
+
+#[test]
+fn an_exclusive_lock_blocks_no_restore_and_that_of_another_machine_can_be_removed() {
     let fixture = Fixture::new();
-    fs::write(fixture.volume.join("data"), noise(1, 1 << 20)).unwrap();
-    let mut repository = fixture.open(Access::Add).unwrap();
-    fixture.back_up(&mut repository, "first", 0).unwrap();
-    let packs = fs::read_dir(fixture.repository.join("data")).unwrap();
-    let packs =
-        packs.flat_map(|dir| fs::read_dir(dir.unwrap().path()).unwrap()).map(|pack| pack.unwrap().path());
-    let pack = packs.max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap();
-    let mut bytes = fs::read(&pack).unwrap();
-    bytes[1000] ^= 1;
-    fs::write(&pack, bytes).unwrap();
-    assert!(!repository.check(true).unwrap().is_empty());
-    assert!(matches!(fixture.restore(&repository, "first"), Err(Error::Damaged(_))));
-    fs::remove_file(pack).unwrap();
-    assert!(!repository.check(false).unwrap().is_empty());
+    fixture.back_up(&mut fixture.open(Access::Create).unwrap(), "first", 0).unwrap();
+    let lost = Holder { host: "lost".into(), ..holder() };
+    let mut pruning = Repository::open(fixture.store.clone(), PASSPHRASE, Access::Exclusive, lost).unwrap();
+    assert!(fixture.open(Access::Add).err().unwrap().to_string().contains("isopod backup unlock"));
+    let reading = fixture.open(Access::Read).unwrap();
+    assert!(reading.ignored_lock.is_some() && fixture.restore(&reading, "first").is_ok());
+    let (removed, kept) = Repository::unlock(fixture.store.clone(), PASSPHRASE, holder()).unwrap();
+    assert_eq!((removed.len(), kept.len()), (1, 1));
+    fixture.open(Access::Add).unwrap();
+    assert!(matches!(pruning.prune(), Err(Error::LockLost)));
 }
 
 #[test]
 fn pruning_keeps_the_last_whole_backup_however_many_are_partial() {
     let fixture = Fixture::new();
-    let mut repository = fixture.open(Access::Add).unwrap();
+    let mut repository = fixture.open(Access::Create).unwrap();
     let names = ["old", "superseded", "whole", "partial-1", "partial-2"];
     for (number, (name, missing)) in (0..).zip(names.into_iter().zip([0, 1, 0, 1, 1])) {
         fs::write(fixture.volume.join("data"), noise(number, 200_000)).unwrap();
@@ -118,27 +135,34 @@ fn pruning_keeps_the_last_whole_backup_however_many_are_partial() {
     }
     drop(repository);
     let mut repository = fixture.open(Access::Exclusive).unwrap();
-    let backups = repository.backups();
-    assert!(repository.prune(&surplus(&backups, 0)).unwrap() >= 600_000);
+    let backups = repository.backups().unwrap();
+    let surplus = Retention { last: 4, ..Retention::default() }.surplus(&backups);
+    assert!(surplus.is_empty(), "a partial backup stays as long as a whole one would");
+    repository.forget(&Retention::default().surplus(&backups)).unwrap();
+    assert!(repository.prune().unwrap() >= 600_000);
     let kept: Vec<_> =
-        repository.backups().into_iter().map(|backup| (backup.is_whole(), backup.name)).collect();
+        repository.backups().unwrap().into_iter().map(|backup| (backup.is_whole(), backup.name)).collect();
     assert_eq!(kept, [(true, "whole".to_owned()), (false, "partial-2".to_owned())]);
     assert_eq!(
         fs::read(fixture.restore(&repository, "whole").unwrap().join("data")).unwrap(),
         noise(2, 200_000)
     );
-    assert_eq!(repository.check(true).unwrap(), [""; 0]);
+    assert!(fixture.is_sound(&mut repository));
 }
 
 #[test]
 fn opening_names_a_missing_repository_a_wrong_passphrase_and_a_lock() {
     let fixture = Fixture::new();
-    assert!(matches!(fixture.open(Access::Read), Err(Error::Missing(_))));
-    let adding = fixture.open(Access::Add).unwrap();
+    assert!(
+        [Access::Read, Access::Add]
+            .iter()
+            .all(|access| matches!(fixture.open(*access), Err(Error::Missing(_))))
+    );
+    let adding = fixture.open(Access::Create).unwrap();
     let open =
         |passphrase, holder| Repository::open(fixture.store.clone(), passphrase, Access::Exclusive, holder);
     assert!(matches!(open("wrong", holder()), Err(Error::WrongPassphrase(_))));
-    assert!(matches!(open(PASSPHRASE, holder()), Err(Error::Locked { .. })));
+    assert!(matches!(open(PASSPHRASE, holder()), Err(Error::Locked(_))));
     let later = (holder().now)() + SignedDuration::from_hours(1);
     open(PASSPHRASE, Holder { now: Arc::new(move || later), ..holder() }).unwrap();
     drop(adding);
@@ -147,7 +171,7 @@ fn opening_names_a_missing_repository_a_wrong_passphrase_and_a_lock() {
 #[test]
 fn another_file_with_the_same_name_size_and_times_is_saved_with_its_own_content() {
     let fixture = Fixture::new();
-    let mut repository = fixture.open(Access::Add).unwrap();
+    let mut repository = fixture.open(Access::Create).unwrap();
     fixture.back_up(&mut repository, "empty", 0).unwrap();
     let mut added = Vec::new();
     for inode in [1, 2] {
@@ -161,9 +185,9 @@ fn another_file_with_the_same_name_size_and_times_is_saved_with_its_own_content(
         let mut sender = Sender::new(&mut bytes);
         sender.listing(&listing).and_then(|()| sender.data(0, &noise(inode, 100_000))).unwrap();
         sender.end_file().and_then(|()| sender.end_tree(true)).unwrap();
-        let (stream, baseline) =
+        let (mut stream, baseline) =
             (Stream::new(Cursor::new(bytes), |_| {}), repository.baseline(&place(), NODE).unwrap());
-        added.push(repository.save(&baseline, stream.listing().unwrap(), &stream).unwrap().added_bytes());
+        added.push(repository.save(baseline, &stream.listing().unwrap(), &mut stream).unwrap().added_bytes());
         repository.load().unwrap();
     }
     assert!(added.iter().all(|bytes| *bytes > 100_000), "{added:?}");

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use bytes::Bytes;
 use isopod_repository::{
-    Access, Directory, Draft, Error, Holder, Repository, Scope, Store, Stream, TreePath,
+    Access, Description, Directory, Draft, Error, Holder, Repository, Scope, Store, Stream, TreePath,
 };
 use isopod_tree_transfer::{Capture, HardLinks, Incoming, KnownFiles, Receiver, Sender, Tree};
 use jiff::Timestamp;
@@ -27,7 +27,7 @@ pub(crate) fn holder() -> Holder {
 }
 
 pub(crate) fn encode(root: &Path, known: &KnownFiles) -> Vec<u8> {
-    let capture = Capture::live(Tree::open(root, HardLinks::Repeated, MUCH_LATER).unwrap(), known).unwrap();
+    let capture = Capture::live(Tree::open(root, HardLinks::Linked, MUCH_LATER).unwrap(), known).unwrap();
     let mut bytes = Vec::new();
     Sender::new(&mut bytes).tree(&capture).unwrap();
     bytes
@@ -88,6 +88,24 @@ impl Fixture {
         Repository::open(self.store.clone(), PASSPHRASE, access, holder())
     }
 
+    /// The files below a folder of the repository.
+    pub(crate) fn files(&self, folder: &str) -> Vec<PathBuf> {
+        let names = self.store.list(folder).unwrap().into_iter().map(|(name, _)| name);
+        let path = |name: String| {
+            self.repository
+                .join(folder)
+                .join(if folder.ends_with("data") { &name[..2] } else { "" })
+                .join(&name)
+        };
+        names.map(path).collect()
+    }
+
+    /// Whether a check of all data finds nothing.
+    pub(crate) fn is_sound(&self, repository: &mut Repository) -> bool {
+        let found = repository.check(true).unwrap();
+        found.faults.is_empty() && found.repairs.is_empty() && found.damaged_backups.is_empty()
+    }
+
     /// Backs up the volume, and returns how many bytes of its files were sent.
     pub(crate) fn back_up(
         &self,
@@ -95,16 +113,35 @@ impl Fixture {
         name: &str,
         missing: usize,
     ) -> Result<u64, Error> {
+        self.back_up_at(repository, name, missing, Timestamp::now())
+    }
+
+    pub(crate) fn back_up_at(
+        &self,
+        repository: &mut Repository,
+        name: &str,
+        missing: usize,
+        time: Timestamp,
+    ) -> Result<u64, Error> {
         let (volume, sent_bytes) = save(repository, &place(), &self.volume)?;
         let (cluster, _) = save(repository, &TreePath::Cluster, &self.dir.path().join("cluster"))?;
         let scope = Scope { cluster: "test".into(), namespace: None };
-        repository.publish(name, Timestamp::now(), &scope, vec![volume, cluster], missing)?;
+        let description = Description {
+            name: name.into(),
+            time,
+            scope,
+            cluster_name: "test".into(),
+            ca: None,
+            missing,
+            skipped: 0,
+        };
+        repository.publish(&description, vec![volume, cluster])?;
         Ok(sent_bytes)
     }
 
     /// Restores the volume of a backup, and returns its directory.
     pub(crate) fn restore(&self, repository: &Repository, name: &str) -> Result<PathBuf, Error> {
-        let backup = repository.backups().into_iter().find(|backup| backup.name == name).unwrap();
+        let backup = repository.listed_backups().into_iter().find(|backup| backup.name == name).unwrap();
         let (mut bytes, to) = (Vec::new(), self.dir.path().join(format!("restored-{name}")));
         repository.send(&backup.volumes[0], 0, &mut Sender::new(&mut bytes), &mut |_, _| {})?;
         let mut incoming = Incoming::open(&self.dir.path().join("incoming"), name)?;
@@ -114,10 +151,10 @@ impl Fixture {
     }
 }
 
-fn save(repository: &Repository, place: &TreePath, root: &Path) -> Result<(Draft, u64), Error> {
+fn save(repository: &mut Repository, place: &TreePath, root: &Path) -> Result<(Draft, u64), Error> {
     let baseline = repository.baseline(place, NODE)?;
-    let stream = Stream::new(Cursor::new(encode(root, &baseline.known)), |_| {});
+    let mut stream = Stream::new(Cursor::new(encode(root, &baseline.known)), |_| {});
     let listing = stream.listing()?;
     let sent_bytes = listing.sent_bytes();
-    Ok((repository.save(&baseline, listing, &stream)?, sent_bytes))
+    Ok((repository.save(baseline, &listing, &mut stream)?, sent_bytes))
 }
