@@ -388,7 +388,10 @@ impl ControlPlane {
         use isopod_volumes::backup::{first_start, schedule};
         let restore =
             first_start::run(self.admin_client(), config.node_name.clone(), config.data_dir.clone());
-        let (schedule, shutdown) = (schedule::run(config.data_dir.clone()), shutdown.clone());
+        let (schedule, shutdown) = (
+            schedule::run(self.admin_client(), config.node_name.clone(), config.data_dir.clone()),
+            shutdown.clone(),
+        );
         self.spawn(isopod_blocking::future(async move {
             shutdown.run_until_cancelled(async { tokio::join!(restore, schedule) }).await;
         }));

@@ -109,7 +109,7 @@ pub(crate) struct SnapshotNotes {
 }
 
 /// SHA-256 of the serving CA in a PKI directory; `None` if there is none.
-pub(crate) fn authority(pki: &Path) -> Result<Option<String>, Error> {
+pub fn authority(pki: &Path) -> Result<Option<String>, Error> {
     let path = pki.join("serving-ca.crt");
     let pem = match std::fs::read_to_string(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),

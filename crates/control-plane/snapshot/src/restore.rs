@@ -44,6 +44,8 @@ pub struct RestoreOutcome {
     pub aside: Option<PathBuf>,
     /// Whether keys were restored.
     pub keys: bool,
+    /// Whether the server had other CAs.
+    pub replaced_cas: bool,
     /// The path of the encryption configuration that the server was started with.
     pub encryption_provider_config: Option<PathBuf>,
     /// The server that took the snapshot; `None` for a snapshot of etcd's tools.
@@ -104,6 +106,9 @@ pub fn restore(request: &Request<'_>) -> Result<RestoreOutcome, Error> {
     let (data_dir, snapshot) = (request.data_dir, request.snapshot.notes.as_ref());
     let pki = data_dir.join("pki");
     let keys = keys(request, &pki)?;
+    let old_ca = keys::authority(&pki).unwrap_or_default();
+    let replaced_cas =
+        keys.is_some() && old_ca.zip(snapshot).is_some_and(|(old, notes)| old != notes.about.authority);
     let aside = StagingDirectory::new(data_dir)?;
     let outcome =
         make(request, keys.as_ref(), &aside).and_then(|()| exchange(request, &aside, keys.is_some()));
@@ -122,6 +127,7 @@ pub fn restore(request: &Request<'_>) -> Result<RestoreOutcome, Error> {
     Ok(RestoreOutcome {
         aside: aside.finish()?,
         keys: keys.is_some(),
+        replaced_cas,
         encryption_provider_config,
         clustered: request.settings.exists(),
         origin: snapshot.map(|SnapshotNotes { about, .. }| Origin {

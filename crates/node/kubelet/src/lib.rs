@@ -78,6 +78,7 @@ pub use start::{Dependencies, PodCidrObserver, run};
 pub use start_gate::StartGate;
 pub use volume_transfer::freezer::{THAW_SUBCOMMAND, thaw_main};
 pub use volumes::local::{
-    LocalVolume, directory as local_volume_directory, list as local_volumes, receive as receive_local_volume,
+    LocalVolume, available_bytes as available_local_volume_bytes, directory as local_volume_directory,
+    list as local_volumes, receive as receive_local_volume,
 };
 pub use volumes::mounts::{MountError, unmount_within, unmount_within_except};

@@ -7,6 +7,15 @@ use isopod_installation::{last_start, role};
 use isopod_snapshot::{Origin, RestoreOutcome};
 use std::path::Path;
 
+/// The server's copy of the backup schedule.
+pub const BACKUP_SCHEDULE: &str = "backup-schedule.json";
+/// An empty file that makes the server pause the backup schedules of the restored store.
+pub const RESTORE_MARK: &str = "backup-schedules-restored";
+
+/// What follows from restoring the CAs of before a rotation.
+pub const REVIVED_CAS: &str = "kubeconfigs and certificates of the retired CAs work again, and newer ones do not; give the agents a \
+    new token, and run `isopod certificate rotate-ca` again";
+
 /// Fails unless the directory is that of a stopped server, or of none yet.
 pub fn require_stopped(data_dir: &Path) -> Result<()> {
     role::refuse_agent(data_dir)?;
@@ -30,6 +39,13 @@ pub fn prepare_start(data_dir: &Path, done: &RestoreOutcome, has_volumes: bool) 
     if done.keys {
         lines.push("the cluster's CAs and keys were restored from the snapshot".to_owned());
     }
+    if done.replaced_cas {
+        lines.push(format!("warning: this server had other CAs, as after a rotation: {REVIVED_CAS}"));
+    }
+    lines.push(
+        "users, tokens and roles that were removed after the snapshot are back: remove them again".to_owned(),
+    );
+    isopod_pki::write_private(&data_dir.join(RESTORE_MARK), b"")?;
     if let Some(path) = &done.encryption_provider_config {
         lines.push(format!(
             "the server was started with --encryption-provider-config: pass it {}",

@@ -55,8 +55,9 @@ pub(super) fn assess(report: &mut Report, now: Timestamp) {
     if let Some(error) = report.snapshots.as_ref().and_then(|snapshots| snapshots.error.as_ref()) {
         warnings.push(format!("the last scheduled snapshot failed: {error}"));
     }
-    if let Some(error) = report.backups.as_ref().and_then(|backups| backups.error.as_ref()) {
-        warnings.push(format!("the last backup failed: {error}"));
+    if let Some(backups) = &report.backups {
+        problems.extend_from_slice(&backups.problems);
+        warnings.extend_from_slice(&backups.warnings);
     }
     for (claim, why) in &report.volumes.not_backed_up {
         warnings.push(format!("the last backup is partial and lacks {claim}: {why}"));

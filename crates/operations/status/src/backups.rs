@@ -2,26 +2,74 @@
 
 use crate::report::BackupStatus;
 use anyhow::Result;
-use isopod_local_volume::backups::{CONFIG_MAP, NAMESPACE, Run, runs};
+use isopod_cli::output::age;
+use isopod_client::Api;
+use isopod_local_volume::backups::{CONFIG_MAP, NAMESPACE, Record, Run};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 
-/// `None` if no backup was ever attempted.
+/// `None` if no backup was ever attempted or scheduled.
 pub(super) async fn gather(client: &kube::Client, now: Timestamp) -> Result<Option<BackupStatus>> {
     let map = Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE).get_opt(CONFIG_MAP).await?;
-    Ok(map.and_then(|map| status(&runs(&map), now)))
+    Ok(map.and_then(|map| status(&Record::of(&map), now)))
 }
 
-fn status(runs: &[Run], now: Timestamp) -> Option<BackupStatus> {
-    let age = |run: &Run| now.duration_since(run.time).as_secs();
-    let mut made = runs.iter().filter(|run| run.error.is_none());
-    Some(BackupStatus {
-        error: runs.first()?.error.clone(),
-        age_seconds: made.clone().next().map(age),
-        missing: made.clone().next().map_or(0, |run| run.missing),
-        whole_age_seconds: made.find(|run| run.missing == 0).map(age),
-    })
+fn status(record: &Record, now: Timestamp) -> Option<BackupStatus> {
+    if record.runs.is_empty() && record.schedules.is_empty() {
+        return None;
+    }
+    let is_damaged = |run: &Run| {
+        record
+            .repositories
+            .get(&run.repository)
+            .is_some_and(|health| health.damaged_backups.contains(&run.name))
+    };
+    let seconds = |run: &Run| now.duration_since(run.time).as_secs();
+    let mut made = record.runs.iter().filter(|run| run.error.is_none());
+    let newest = made.clone().next();
+    let mut status = BackupStatus {
+        error: record.runs.first().and_then(|run| run.error.clone()),
+        age_seconds: newest.map(seconds),
+        missing: newest.map_or(0, |run| run.missing),
+        skipped: newest.map_or(0, |run| run.skipped),
+        whole_age_seconds: made.find(|run| run.missing == 0 && !is_damaged(run)).map(seconds),
+        is_scheduled: !record.schedules.is_empty(),
+        ..BackupStatus::default()
+    };
+    status.warnings.extend(status.error.iter().map(|error| format!("the last backup failed: {error}")));
+    for state in record.schedules.values() {
+        let (repository, paused) =
+            (&state.repository, "a restore has paused its schedule; run `isopod backup schedule --resume`");
+        if state.is_overdue(now) {
+            let last = state.taken.map_or("there is none yet".to_owned(), |time| {
+                format!("the last is {} old", age(now.duration_since(time).as_secs()))
+            });
+            let cause = if state.is_paused {
+                paused
+            } else {
+                state.error.as_deref().unwrap_or("no server that has the repository has tried")
+            };
+            status.problems.push(format!("the backup to {repository} is overdue ({last}): {cause}"));
+        } else if state.is_paused {
+            status.warnings.push(format!("no backups are made to {repository}: {paused}"));
+        } else if let Some(error) = state.error.as_ref().filter(|_| status.error.is_none()) {
+            status.warnings.push(format!("the last scheduled backup to {repository} failed: {error}"));
+        }
+    }
+    for (repository, health) in record.current_repositories() {
+        status.problems.extend(crate::assess::names(health.damaged_backups.iter().map(String::as_str).collect()).map(|names| {
+            format!("backups in {repository} are damaged ({names}): run `isopod backup check`, and `isopod backup delete` those that it names")
+        }));
+        let failed = health.check_error.iter().chain(&health.verify_error);
+        status.problems.extend(failed.map(|error| format!("a check of the backups in {repository} failed ({error}): run `isopod backup check --read-data`")));
+        status.warnings.extend(
+            health
+                .prune_error
+                .iter()
+                .map(|error| format!("the backups in {repository} are not pruned: {error}")),
+        );
+    }
+    Some(status)
 }
 
 #[cfg(test)]
@@ -36,9 +84,25 @@ mod tests {
             error: error.map(str::to_owned),
             ..Run::default()
         };
-        let runs = [run(9, 0, Some("full")), run(7, 2, None), run(1, 0, None)];
-        let found = status(&runs, Timestamp::from_second(10).unwrap()).unwrap();
+        let runs = vec![run(9, 0, Some("full")), run(7, 2, None), run(1, 0, None)];
+        let found =
+            status(&Record { runs, ..Record::default() }, Timestamp::from_second(10).unwrap()).unwrap();
         assert_eq!((found.age_seconds, found.missing, found.whole_age_seconds), (Some(3), 2, Some(9)));
         assert_eq!(found.error.as_deref(), Some("full"));
+    }
+
+    #[test]
+    fn an_overdue_backup_and_damage_in_a_current_repository_are_problems() {
+        let mut record = Record::default();
+        let state = record.schedules.entry("default".into()).or_default();
+        (state.repository, state.deadline) = ("/new".into(), Some(Timestamp::from_second(10).unwrap()));
+        let problems = |record: &Record, second| {
+            status(record, Timestamp::from_second(second).unwrap()).unwrap().problems
+        };
+        assert!(problems(&record, 11)[0].starts_with("the backup to /new is overdue"));
+        record.repositories.entry("/old".into()).or_default().check_error = Some("gone".into());
+        assert_eq!(problems(&record, 9), [""; 0]);
+        record.repositories.entry("/new".into()).or_default().damaged_backups = vec!["first".into()];
+        assert!(problems(&record, 9)[0].starts_with("backups in /new are damaged (first)"));
     }
 }

@@ -43,7 +43,7 @@ pub struct Report {
     pub(crate) virtual_ips: Vec<VirtualIpStatus>,
     /// `None` without an embedded store.
     pub(crate) snapshots: Option<SnapshotStatus>,
-    /// `None` unless one was attempted.
+    /// `None` unless one was attempted or scheduled.
     pub(crate) backups: Option<BackupStatus>,
     /// The certificates whose last order failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -72,6 +72,13 @@ pub(crate) struct BackupStatus {
     pub(crate) whole_age_seconds: Option<i64>,
     /// Why the last attempt made none.
     pub(crate) error: Option<String>,
+    /// How many claims the newest was not meant to hold.
+    pub(crate) skipped: usize,
+    pub(crate) is_scheduled: bool,
+    #[serde(skip)]
+    pub(crate) problems: Vec<String>,
+    #[serde(skip)]
+    pub(crate) warnings: Vec<String>,
 }
 
 /// The `local` PersistentVolumes that are bound to claims. On an agent, only those of its own pods.

@@ -50,7 +50,10 @@ pub fn render(report: &Report, verbose: bool) -> String {
         } else {
             String::new()
         };
-        lines.add("backups", &format!("newest {newest}{partial}"));
+        let skipped =
+            if backups.skipped > 0 { format!(", {} claims skipped", backups.skipped) } else { String::new() };
+        let schedule = if backups.is_scheduled { "" } else { ", no schedule" };
+        lines.add("backups", &format!("newest {newest}{partial}{skipped}{schedule}"));
     }
     if let Some(disk) = &report.disk {
         let gibibytes = disk.available_bytes as f64 / f64::from(1 << 30);

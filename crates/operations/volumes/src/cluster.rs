@@ -5,24 +5,27 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use isopod_client::Api;
 use isopod_installation::admin::admin_client;
 use isopod_local_volume::Client;
 use isopod_local_volume::messages::{State, StateOptions};
 use isopod_repository::TreePath;
-use isopod_rules::local_volumes::{VolumeRoot, hostname, is_built_in, is_on};
+use isopod_rules::local_volumes::{VolumeRoot, hostname, is_built_in, node_of};
 use isopod_rules::node::{is_fake, is_ready};
 use isopod_rules::pod::is_terminal;
 use isopod_rules::volumes::claim_name;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
-use kube::api::ListParams;
-use kube::{Api, ResourceExt};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, Pod};
+use kube::ResourceExt;
+use kube::api::{ListParams, PostParams};
 
-use crate::wait;
+use crate::{objects, wait, workloads};
 
 /// In the place of a namespace, for a volume that has no claim. No namespace can have this name.
 const RELEASED: &str = "_released";
 /// How long a node may take to say whether it has a volume.
 const RESPONSE_TIME_MAX: Duration = Duration::from_secs(20);
+/// A command says what it waits for after this time.
+const QUIET_TIME: Duration = Duration::from_secs(3);
 /// How often a node is asked that during a long request.
 const LIVENESS_PERIOD: Duration = Duration::from_secs(15);
 
@@ -75,23 +78,43 @@ impl Cluster {
         Ok(Self { api: wait(admin_client(data_dir))? })
     }
 
+    /// Tells the clusters that share a repository apart. A restore keeps it.
+    pub(crate) fn id(&self) -> Result<String> {
+        let namespaces = Api::<Namespace>::all(self.api.clone());
+        let namespace = wait(async {
+            let mut request = std::pin::pin!(namespaces.get("kube-system"));
+            if let Ok(found) = tokio::time::timeout(QUIET_TIME, &mut request).await {
+                return found;
+            }
+            eprintln!("waiting for the API server; `isopod status` shows whether its store has a quorum");
+            request.await
+        });
+        Ok(namespace.context("failed to reach the cluster")?.uid().unwrap_or_default())
+    }
+
+    /// The objects of a kind in all namespaces.
+    pub(crate) fn all<K>(&self) -> Result<Vec<K>>
+    where
+        K: kube::Resource<DynamicType = ()> + Clone + serde::de::DeserializeOwned + std::fmt::Debug,
+    {
+        let all = wait(Api::<K>::all(self.api.clone()).list(&ListParams::default()));
+        Ok(all.with_context(|| format!("failed to list the {}", K::plural(&())))?.items)
+    }
+
     pub(crate) fn node(&self, name: &str) -> Client {
         Client::new(&self.api, name)
     }
 
     /// Sorted by name.
     pub(crate) fn nodes(&self) -> Result<Vec<Node>> {
-        let nodes = wait(Api::<Node>::all(self.api.clone()).list(&ListParams::default()));
-        Ok(nodes.context("failed to list the Nodes")?.items)
+        self.all()
     }
 
     /// The volumes whose data is still wanted, sorted by claim.
     pub(crate) fn volumes(&self, nodes: &[Node], namespace: Option<&str>) -> Result<Vec<Volume>> {
-        let all = wait(Api::<PersistentVolume>::all(self.api.clone()).list(&ListParams::default()));
         let mut volumes = Vec::new();
-        for object in all.context("failed to list the PersistentVolumes")?.into_iter().filter(is_built_in) {
-            let (spec, node) =
-                (object.spec.clone().unwrap_or_default(), nodes.iter().find(|node| is_on(&object, node)));
+        for object in self.all::<PersistentVolume>()?.into_iter().filter(is_built_in) {
+            let (spec, node) = (object.spec.clone().unwrap_or_default(), node_of(&object, nodes));
             let is_released =
                 object.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Released");
             let claim = spec.claim_ref.filter(|claim| !is_released && claim.uid.is_some());
@@ -139,6 +162,46 @@ impl Cluster {
             pods.extend(all.into_iter().filter(|pod| volumes.iter().any(|volume| volume.is_used_by(pod))));
         }
         Ok(pods)
+    }
+
+    /// Those, and the pods that workloads would create for the volumes, which have no UID.
+    pub(crate) fn present_and_future_pods<'a>(
+        &self,
+        volumes: impl IntoIterator<Item = &'a Volume>,
+    ) -> Result<Vec<Pod>> {
+        let volumes: Vec<&Volume> = volumes.into_iter().collect();
+        let (mut pods, mut claims) =
+            (self.pods(volumes.iter().copied())?, BTreeMap::<&str, Vec<&str>>::new());
+        for (namespace, claim) in volumes.iter().filter_map(|volume| volume.claim.as_ref()) {
+            claims.entry(namespace).or_default().push(claim);
+        }
+        for (namespace, claims) in claims {
+            for (version, resource, _) in workloads::KINDS {
+                objects::list(
+                    &self.api,
+                    &format!("{}?", objects::collection(version, Some(namespace), resource)),
+                    (version, resource),
+                    &mut |object| {
+                        let future = workloads::future_pods(resource, &object, &claims).into_iter();
+                        pods.extend(future.filter(|pod| volumes.iter().any(|volume| volume.is_used_by(pod))));
+                        Ok(())
+                    },
+                )?;
+            }
+        }
+        Ok(pods)
+    }
+
+    /// Gives a future pod what admission would add, such as default requests, unless that refuses it.
+    pub(crate) fn admit(&self, pod: &mut Pod) {
+        let mut probe = pod.clone();
+        probe.metadata.generate_name = probe.metadata.name.take();
+        let pods = Api::<Pod>::namespaced(self.api.clone(), &pod.namespace().unwrap_or_default());
+        if let Ok(admitted) =
+            wait(pods.create(&PostParams { dry_run: true, ..PostParams::default() }, &probe))
+        {
+            pod.spec = admitted.spec;
+        }
     }
 }
 

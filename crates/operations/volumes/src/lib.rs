@@ -10,8 +10,12 @@ extern crate isopod_cli;
 
 pub mod backup;
 mod cluster;
+mod objects;
+mod placement;
 mod progress;
+mod sanitize;
 pub mod volume;
+mod workloads;
 
 use anyhow::Result;
 use futures::future::LocalBoxFuture;
@@ -45,4 +49,14 @@ fn namespace_name(text: &str) -> Result<String, String> {
         Some(fault) => Err(fault),
         None => Ok(text.to_owned()),
     }
+}
+
+/// Parses a name that becomes a key of a Secret, or a tag of a snapshot.
+fn subdomain_name(text: &str) -> Result<String, String> {
+    isopod_api::names::is_dns1123_subdomain(text).into_iter().next().map_or_else(|| Ok(text.to_owned()), Err)
+}
+
+/// `NAMESPACE/NAME` of a claim that is given with or without its namespace.
+fn claim_label(claim: &str, namespace: Option<&str>) -> String {
+    if claim.contains('/') { claim.to_owned() } else { format!("{}/{claim}", namespace.unwrap_or("default")) }
 }

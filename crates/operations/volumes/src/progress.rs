@@ -23,6 +23,16 @@ struct State {
     shown: Instant,
 }
 
+impl State {
+    /// Files that change are sent again, so what is done may exceed the total. That is 0 while it is unknown.
+    fn line(&self) -> String {
+        match self.total {
+            0 => format!("{}: {}", self.subject, size(self.done)),
+            total => format!("{}: {} of {}", self.subject, size(self.done.min(total)), size(total)),
+        }
+    }
+}
+
 impl Progress {
     pub(crate) fn new() -> Self {
         let state = State { subject: String::new(), done: 0, total: 0, shown: Instant::now() };
@@ -48,8 +58,7 @@ impl Progress {
         if state.shown.elapsed() >= if self.is_terminal { ON_TERMINAL } else { IN_LOG } {
             state.shown = Instant::now();
             let (start, end) = if self.is_terminal { (CLEAR_LINE, "") } else { ("", "\n") };
-            let total = state.total.max(state.done);
-            remark(format_args!("{start}{}: {} of {}{end}", state.subject, size(state.done), size(total)));
+            remark(format_args!("{start}{}{end}", state.line()));
         }
     }
 
@@ -64,5 +73,19 @@ impl Progress {
 impl Drop for Progress {
     fn drop(&mut self) {
         self.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_never_passes_its_total() {
+        let line = |done, total| State { subject: "data".into(), done, total, shown: Instant::now() }.line();
+        assert_eq!(
+            [line(1, 2), line(3, 2), line(3, 0)],
+            ["data: 1 B of 2 B", "data: 2 B of 2 B", "data: 3 B"]
+        );
     }
 }

@@ -9,10 +9,13 @@ use futures::{Stream, StreamExt, TryStreamExt};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited, StreamBody};
 use isopod_api::error_chain::with_causes;
+use isopod_api::names::url_segment;
 use kube::client::Body;
 use serde::Serialize;
 
-use crate::messages::{self, CopyOptions, ReadOptions, ReadReport, ReceiveOptions, State, StateOptions};
+use crate::messages::{
+    self, CopyOptions, ReadOptions, ReadReport, ReceiveOptions, ReplaceOptions, State, StateOptions,
+};
 
 /// The hashes of twenty million files.
 const RESPONSE_BYTES_MAX: usize = 1 << 30;
@@ -50,7 +53,7 @@ impl Client {
 
     /// Whether the node has a volume, and what else is asked.
     pub async fn state(&self, volume: &str, options: &StateOptions) -> Result<State, Error> {
-        let response = self.send(Method::GET, volume, options, Body::empty()).await?;
+        let response = self.send(Method::GET, (volume, ""), options, Body::empty()).await?;
         serde_json::from_slice(&self.collect(response).await?).map_err(|error| self.failed(&error))
     }
 
@@ -61,7 +64,7 @@ impl Client {
 
     /// Removes a volume, and what has arrived of one.
     pub async fn remove(&self, volume: &str) -> Result<(), Error> {
-        self.send(Method::DELETE, volume, &(), Body::empty()).await.map(drop)
+        self.send(Method::DELETE, (volume, ""), &(), Body::empty()).await.map(drop)
     }
 
     /// Reads volumes, without the contents of the `known` files.
@@ -71,9 +74,10 @@ impl Client {
         options: &ReadOptions,
         known: Bytes,
     ) -> Result<(ReadReport, Trees), Error> {
-        let response = self.send(Method::POST, &format!("{volume}/read"), options, known.into()).await?;
+        let response = self.send(Method::POST, (volume, "/read"), options, known.into()).await?;
         let report = response.headers().get(messages::REPORT).map_or(&[][..], |report| report.as_bytes());
-        let report = serde_json::from_slice(report).map_err(|error| self.failed(&error))?;
+        let mut report: ReadReport = serde_json::from_slice(report).map_err(|error| self.failed(&error))?;
+        report.warnings.iter_mut().chain(&mut report.frozen_pods).for_each(|text| *text = printable(text));
         Ok((report, response.into_body().into_data_stream().map_err(io::Error::other).boxed()))
     }
 
@@ -85,32 +89,45 @@ impl Client {
         tree: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Result<(bool, Bytes), Error> {
         let body = streamed(tree.boxed()).await.map_err(|error| self.failed(&error))?;
-        let response = self.send(Method::POST, &format!("{volume}/receive"), options, body).await?;
+        let response = self.send(Method::POST, (volume, "/receive"), options, body).await?;
         let (verdict, known) = self.split(response, 1).await?;
         Ok((verdict[0] == 1, known))
     }
 
     /// Makes a crash-consistent copy of a volume on the node.
     pub async fn copy(&self, volume: &str, options: &CopyOptions) -> Result<(), Error> {
-        self.send(Method::POST, &format!("{volume}/copy"), options, Body::empty()).await.map(drop)
+        self.send(Method::POST, (volume, "/copy"), options, Body::empty()).await.map(drop)
+    }
+
+    /// Moves a volume's directory aside. Returns where it is now, unless there was none.
+    pub async fn replace(&self, volume: &str, options: &ReplaceOptions) -> Result<Option<String>, Error> {
+        let response = self.send(Method::POST, (volume, "/replace"), options, Body::empty()).await?;
+        let path = printable(&String::from_utf8_lossy(&self.collect(response).await?));
+        Ok(Some(path).filter(|path| !path.is_empty()))
     }
 
     /// A hash of a volume, or of what has arrived of it. Also returns those of its files, which save reading them again.
     pub async fn digest(&self, volume: &str, hashes: Bytes) -> Result<(Bytes, Bytes), Error> {
-        let response = self.send(Method::POST, &format!("{volume}/digest"), &(), hashes.into()).await?;
+        let response = self.send(Method::POST, (volume, "/digest"), &(), hashes.into()).await?;
         self.split(response, DIGEST_BYTES).await
     }
 
     async fn send(
         &self,
         method: Method,
-        path: &str,
+        (volume, operation): (&str, &str),
         options: &(impl Serialize + Sync),
         body: Body,
     ) -> Result<Response<Body>, Error> {
         let request = Request::builder()
             .method(method)
-            .uri(format!("/api/v1/nodes/{}/proxy/localVolumes/{path}", self.node))
+            .uri(
+                format!(
+                    "/api/v1/nodes/{}/proxy/localVolumes/{}",
+                    url_segment(&self.node),
+                    url_segment(volume)
+                ) + operation,
+            )
             .header(messages::OPTIONS, messages::header(options))
             .body(body);
         let request = request.map_err(|error| self.failed(&error))?;
@@ -122,10 +139,10 @@ impl Client {
         let text = Limited::new(response.into_body(), ERROR_BYTES_MAX).collect().await;
         let text = text.map(|text| text.to_bytes()).unwrap_or_default();
         let reason = match serde_json::from_slice::<kube::core::Status>(&text) {
-            Ok(of_api_server) => of_api_server.message,
+            Ok(of_api_server) => printable(&of_api_server.message),
             Err(_) if status == StatusCode::NOT_FOUND => "its release cannot copy volumes: upgrade it".into(),
             Err(_) if text.is_empty() => status.to_string(),
-            Err(_) => String::from_utf8_lossy(&text).trim().replace(char::is_control, " "),
+            Err(_) => printable(&String::from_utf8_lossy(&text)),
         };
         Err(Error { node: self.node.clone(), reason })
     }
@@ -146,6 +163,11 @@ impl Client {
     fn failed(&self, error: &(dyn std::error::Error + 'static)) -> Error {
         Error { node: self.node.clone(), reason: with_causes(error) }
     }
+}
+
+/// Nodes and their pods choose the text, and commands print it.
+fn printable(text: &str) -> String {
+    text.trim().replace(char::is_control, " ")
 }
 
 /// kube-rs makes a streamed body only of a response, so this asks a client for one that has the stream.

@@ -7,6 +7,7 @@
 //! | `POST read` | [`ReadOptions`] | the known files of each volume, or nothing | a [`ReadReport`] in a header, and the trees |
 //! | `POST receive` | [`ReceiveOptions`] | one tree | 1 if it was committed, else 0; then the known files |
 //! | `POST copy` | [`CopyOptions`] | | |
+//! | `POST replace` | [`ReplaceOptions`] | | the new path of the old files, or nothing |
 //! | `POST digest` | | the rest of the last response, or nothing | 32 bytes, and the hashes of the files |
 //!
 //! Options are JSON in the header [`OPTIONS`]. Trees, known files and hashes are those of `isopod-tree-transfer`.
@@ -49,6 +50,8 @@ pub struct State {
     pub used_bytes: u64,
     /// How many items of the transfer need not be sent again.
     pub durable_items: u64,
+    /// The free space of the volumes' file system. An earlier release does not report it.
+    pub available_bytes: Option<u64>,
 }
 
 /// What happens to the pods that write a volume while it is read.
@@ -79,7 +82,7 @@ pub struct ReadOptions {
     pub with: Vec<String>,
     /// What happens to their pods.
     pub writers: Writers,
-    /// List each name of a file as a file, as restic does, and not as a link.
+    /// List each name of a file as a file, and not as a link. The backups of earlier releases ask for it.
     pub repeats_hard_links: bool,
 }
 
@@ -117,4 +120,12 @@ pub struct CopyOptions {
     pub to: String,
     /// See [`ReceiveOptions::capacity_bytes`].
     pub capacity_bytes: Option<u64>,
+}
+
+/// What takes the place of a volume's directory, which is moved aside. No pod may have it mounted.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ReplaceOptions {
+    /// Another volume of the node, which is renamed.
+    pub with: Option<String>,
 }

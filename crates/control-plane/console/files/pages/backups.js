@@ -55,18 +55,20 @@ function volumeTable(volumes, where) {
   ];
 }
 
-function runRow(run) {
+function runRow(run, repositories) {
+  const damaged = repositories?.[run.repository]?.damagedBackups;
   const partial = run.missing > 0 ? badge(`Partial: ${run.missing} missing`, 'wait') : badge('Whole', 'good');
+  const made = Array.isArray(damaged) && damaged.includes(run.name) ? badge('Damaged', 'bad') : partial;
   return [
     String(run.name), `${age(run.time)} ago`, String(run.namespace ?? 'all'), String(run.volumes), bytes(run.bytes), String(run.repository),
-    run.error ? [badge('Failed'), h('p.bad', String(run.error))] : partial,
+    run.error ? [badge('Failed'), h('p.bad', String(run.error))] : [made, run.skipped > 0 && h('p.quiet', `${run.skipped} claims skipped`)],
   ];
 }
 
 function runTable(record) {
-  const runs = parsed(objects(record)[0]?.data?.['runs.json']);
+  const [runs, repositories] = ['runs.json', 'repositories.json'].map((key) => parsed(objects(record)[0]?.data?.[key]));
   if (!Array.isArray(runs) || runs.length === 0) return nothing(record, 'No backups', h('p', 'Run ', h('code', 'isopod backup create'), ' on a server.'));
-  return table(['Name', 'Time', 'Namespace', 'Volumes', 'Size', 'Repository', 'Result'], runs.filter(Boolean).map(runRow));
+  return table(['Name', 'Time', 'Namespace', 'Volumes', 'Size', 'Repository', 'Result'], runs.filter(Boolean).map((run) => runRow(run, repositories)));
 }
 
 export async function backups(_, signal) {

@@ -270,13 +270,16 @@ impl Client {
         self.exchange(&Call { body, ..Call::new(Method::PUT, &self.location.key(file), &[]) }).await.map(drop)
     }
 
+    pub(crate) async fn delete(&self, file: &str) -> Result<(), Failure> {
+        self.remove(file).await.map_err(failed(format!("delete {}", self.location.key(file))))
+    }
+
     /// Deletes an object; a missing one is not an error.
-    pub async fn delete(&self, file: &str) -> Result<(), Failure> {
-        let key = self.location.key(file);
-        match self.exchange(&Call::new(Method::DELETE, &key, &[])).await {
+    pub async fn remove(&self, file: &str) -> Result<(), Error> {
+        match self.exchange(&Call::new(Method::DELETE, &self.location.key(file), &[])).await {
             // Google Cloud Storage says so where S3 reports success.
             Err(Error::Answered { code, .. }) if code == "NoSuchKey" => Ok(()),
-            deleted => deleted.map(drop).map_err(failed(format!("delete {key}"))),
+            deleted => deleted.map(drop),
         }
     }
 

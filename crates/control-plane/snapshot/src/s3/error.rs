@@ -68,7 +68,7 @@ pub enum Error {
 
 impl Error {
     /// Whether another attempt may succeed.
-    pub(super) fn is_transient(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Error::Answered { status, code, .. } => {
                 matches!(status.as_u16(), 408 | 429 | 500 | 502..)

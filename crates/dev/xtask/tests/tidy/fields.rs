@@ -66,6 +66,8 @@ const ALLOWED: &[(&str, &str)] = &[
          noNewPrivileges oomScoreAdj process rootfsPropagation seccomp selinuxLabel User",
     ),
     ("verbose CRI status", "info"),
+    ("Helm's record of a release", "manifest owner release"),
+    ("the snapshot API", "snapshotHandle volumeSnapshotRef"),
     ("k3s", "chart K3S_CONFIG_FILE"),
     ("kube-proxy's health response", "nodeEligible"),
     ("local-path provisioner", "nodePathMap sharedFileSystemPath storageClassConfigs"),

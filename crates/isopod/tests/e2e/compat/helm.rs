@@ -135,7 +135,7 @@ fn book(name: &str) -> String {
 }
 
 /// Helm as its makers have it: `scripts/install-deps test` puts it there.
-const HELM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/helm/bin/helm");
+pub(super) const HELM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../target/tools/helm/bin/helm");
 
 fn helm(cluster: &LocalCluster, arguments: &[&str]) -> Result<String> {
     ensure!(Path::new(HELM).exists(), "{HELM} is missing: run scripts/install-deps compat");

@@ -14,5 +14,6 @@ mod kubelet;
 mod manifests;
 mod prometheus;
 mod restic;
+mod restores;
 mod s3;
 mod sbom;

@@ -4,15 +4,27 @@ use super::{AGENT, Fixture, TIMEOUT, directories};
 use crate::{binary, console, sandbox};
 use anyhow::{Context, Result, ensure};
 use isopod_testkit::bucket::{self, Bucket};
-use isopod_testkit::{Browser, run, until};
+use isopod_testkit::{Browser, run, run_ok, until};
 use serde_json::Value;
 use std::fs;
 use std::process::Command;
 
 pub(super) const REPOSITORY: &str = "--repository repository --passphrase-file passphrase";
 
-fn backups(it: &Fixture, repository: &str) -> Result<Vec<Value>> {
+pub(super) fn backups(it: &Fixture, repository: &str) -> Result<Vec<Value>> {
     Ok(serde_json::from_str(&it.must(&format!("backup list -o json {repository}"))?)?)
+}
+
+pub(super) fn largest_pack(it: &Fixture) -> Result<std::path::PathBuf> {
+    let packs = fs::read_dir(it.path("repository/data"))?
+        .flatten()
+        .flat_map(|dir| fs::read_dir(dir.path()))
+        .flatten();
+    Ok(packs
+        .flatten()
+        .max_by_key(|pack| pack.metadata().map_or(0, |found| found.len()))
+        .context("no pack")?
+        .path())
 }
 
 #[test]
@@ -133,18 +145,24 @@ fn a_restore_that_fails_lets_no_server_start_and_continues_when_it_is_repeated()
     };
     let restore = format!("backup restore latest {REPOSITORY}");
 
-    let packs = fs::read_dir(it.path("repository/data"))?
-        .flatten()
-        .flat_map(|dir| fs::read_dir(dir.path()))
-        .flatten();
-    let pack = packs
-        .flatten()
-        .max_by_key(|pack| pack.metadata().map_or(0, |found| found.len()))
-        .context("no pack")?
-        .path();
+    fs::create_dir(it.path("small"))?;
+    run_ok(Command::new("mount").args(["-t", "tmpfs", "-o", "size=16m", "none"]).arg(it.path("small")))?;
+    fs::write(it.path("small/other"), vec![1; 13 << 20])?;
+    let mut command = Command::new(binary());
+    let full = run(
+        command.args(restore.split_whitespace()).args(["--data-dir", "small/new"]).current_dir(it.path("")),
+        None,
+    );
+    let is_untouched = !it.path("small/new").exists();
+    run_ok(Command::new("umount").arg(it.path("small")))?;
+    ensure!(
+        full.as_ref().is_ok_and(|full| !full.ok && full.err.contains(" free")) && is_untouched,
+        "{full:?}"
+    );
+
+    let pack = largest_pack(&it)?;
     let intact = fs::read(&pack)?;
-    fs::write(&pack, &intact[..intact.len() / 2])?;
-    it.refuses(&format!("backup check {REPOSITORY}"), "the repository is damaged")?;
+    fs::write(&pack, vec![0; intact.len()])?;
     let failed = isopod(&restore)?;
     ensure!(!failed.ok && failed.err.contains("the repository is damaged"), "{failed:?}");
     ensure!(directories(&it.path("new")).iter().all(|name| name.starts_with(".incoming-")));

@@ -4,6 +4,8 @@ mod backups;
 mod copies;
 mod freezing;
 mod moves;
+mod restores;
+mod schedules;
 
 use crate::{BUSYBOX, cluster};
 use anyhow::{Context, Result, ensure};

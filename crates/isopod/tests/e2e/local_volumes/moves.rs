@@ -111,9 +111,38 @@ fn a_move_is_refused_unless_its_pods_can_run_on_the_other_node() -> Result<()> {
     it.refuses("volume move data --to nowhere", "there is no node nowhere")?;
     it.refuses("volume move data --to agent-1", "pod bare has no controller")?;
     it.kubectl("taint node agent-1 special:NoSchedule")?;
-    it.refuses("volume move data --to agent-1 --force", "does not tolerate the taint")?;
+    it.refuses("volume move data --to agent-1 --force", "untolerated taint")?;
     it.kubectl("taint node agent-1 special-")?;
     until("the move is accepted", TIMEOUT, || it.must(&format!("volume move --from {} --force", it.server)))?;
     ensure!(it.node_of("default/bare")? == AGENT && directories(&it.cluster.data_dir()).is_empty());
     it.verify("default/bare", &files)
+}
+
+#[test]
+fn the_volumes_of_a_workload_without_pods_move_together_past_a_stale_copy() -> Result<()> {
+    sandbox!();
+    let mut it = Fixture::new()?;
+    let agent = it.agent()?;
+    it.start("shop", "db", &it.server, |spec| {
+        let mut wal = spec["volumeClaimTemplates"][0].clone();
+        wal["metadata"]["name"] = "wal".into();
+        spec["volumeClaimTemplates"] = json!([spec["volumeClaimTemplates"][0], wal]);
+    })?;
+    it.exec(POD, super::FILL)?;
+    let files = it.exec(POD, super::DESCRIBE)?;
+    it.kubectl("scale -n shop statefulset/db --replicas=0")?;
+    it.kubectl("wait -n shop pod/db-0 --for=delete --timeout=120s")?;
+    let line = format!("volume move shop/data-db-0 --to {AGENT}");
+    it.kubectl("set resources -n shop statefulset/db --limits cpu=999")?;
+    it.refuses(&line, "pod db-0 cannot run on agent-1: Insufficient cpu")?;
+    it.kubectl("set resources -n shop statefulset/db --limits cpu=0")?;
+
+    let volume = it.kubectl("get pvc -n shop data-db-0 -o jsonpath={.spec.volumeName}")?;
+    std::fs::create_dir_all(agent.directory.join("data/kubelet/local-volumes").join(volume).join("stale"))?;
+    let said = it.must(&line)?;
+    ensure!(said.contains("had an unused copy") && said.contains("shop/wal-db-0"), "{said}");
+    it.kubectl("scale -n shop statefulset/db --replicas=1")?;
+    it.verify(POD, &files)?;
+    ensure!(it.node_of(POD)? == AGENT);
+    Ok(())
 }

@@ -3,6 +3,7 @@
 //! Each cluster has an agent, and a StatefulSet with known data on every node. After each procedure a new pod must start on
 //! every node and find that data, and `isopod status` must be healthy.
 
+mod backups;
 mod high_availability;
 mod machine;
 pub(crate) mod page;

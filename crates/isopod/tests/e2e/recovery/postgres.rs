@@ -94,7 +94,7 @@ fn postgres_under_load_survives_a_move_and_a_restore_on_new_machines() -> Result
     let [restore] = page::commands("backup-restore.md", "Restore the cluster")?;
     let restore = as_here(&restore).replace("isopod up", "isopod up --node-name other-1");
     let said = super::run_with_image(&new[0], &restore)?;
-    ensure!(said.contains("removes the nodes node-2,node-3"), "{said}");
+    ensure!(said.contains("deletes the Nodes node-2,node-3"), "{said}");
     verify(&new[0], "other-1", committed)?;
     new[1..].iter().try_for_each(|agent| join_agent(agent, &new[0]))?;
     new[0].run("isopod volume move --from other-1")?;

@@ -82,6 +82,9 @@ async fn try_serve(
             volume_transfer::copy(kubelet, name, options(headers)?).await?;
             plain(StatusCode::OK, "ok")
         }
+        (Method::POST, Some("replace")) => {
+            binary(volume_transfer::replace(kubelet, name, options(headers)?).await?.into())
+        }
         (Method::POST, Some("digest")) => binary(volume_transfer::digest(kubelet, name, body).await?),
         _ => plain(StatusCode::NOT_FOUND, "404 page not found"),
     })

@@ -176,7 +176,7 @@ fn controls(kubelet: &Kubelet, pods: &[Arc<PodShared>]) -> io::Result<Vec<(Arc<P
     pods.iter().map(control).collect()
 }
 
-/// Runs the hooks of all pods, and returns the first failure that counts.
+/// Runs the hooks of all pods at once, and returns the first failure that counts.
 async fn run_hooks(
     kubelet: &Kubelet,
     pods: &[Arc<PodShared>],
@@ -185,9 +185,11 @@ async fn run_hooks(
     warnings: &mut Vec<String>,
 ) -> io::Result<()> {
     let mut outcome = Ok(());
-    for pod in pods {
-        let Some(hook) = Hook::of(&pod.pod(), phase) else { continue };
-        match hook.run(kubelet, pod, limit).await {
+    let hooks: Vec<_> = pods.iter().filter_map(|pod| Some((Hook::of(&pod.pod(), phase)?, pod))).collect();
+    let results =
+        futures::future::join_all(hooks.iter().map(|(hook, pod)| hook.run(kubelet, pod, limit))).await;
+    for ((hook, _), result) in hooks.iter().zip(results) {
+        match result {
             Err(why) if hook.is_required => outcome = outcome.and(Err(io::Error::other(why))),
             Err(why) => warnings.push(why),
             Ok(()) => {}

@@ -82,8 +82,9 @@ impl Hook {
                 .filter(|found| found.running())
                 .map(|found| found.id.clone())
         });
-        let container_id =
-            running.ok_or_else(|| format!("container {:.63} is not running", self.container))?;
+        let container_id = running.ok_or_else(|| {
+            format!("container {:.63} is not running", self.container.replace(char::is_control, " "))
+        })?;
         let timeout = i64::try_from(timeout.as_millis().div_ceil(1000)).unwrap_or(i64::MAX);
         let request = v1::ExecSyncRequest { container_id, cmd: self.command.clone(), timeout };
         let output = match kubelet.runtime.exec_sync(request).await {

@@ -9,19 +9,20 @@ mod hooks;
 use std::collections::HashSet;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use isopod_local_volume::messages::{
-    CopyOptions, DEFAULT_FREEZE_SECONDS_MAX, ReadOptions, ReadReport, ReceiveOptions, State, StateOptions,
-    Writers,
+    CopyOptions, DEFAULT_FREEZE_SECONDS_MAX, ReadOptions, ReadReport, ReceiveOptions, ReplaceOptions, State,
+    StateOptions, Writers,
 };
 use isopod_local_volume::pipe;
 use isopod_tree_transfer::{HardLinks, Hashes, Incoming, KnownFiles, Receiver, Sender, Tree};
 
 use crate::kubelet::Kubelet;
 use crate::volumes::local::{self, incoming_directory};
-use crate::volumes::mounts;
+use crate::volumes::{local_mount, mounts};
 use capture::capture;
 
 /// The file in the staging directory that names the frozen cgroups.
@@ -78,6 +79,7 @@ pub(crate) async fn state(kubelet: &Kubelet, name: &str, options: StateOptions) 
         let (path, incoming) = (local::directory(&root, &name)?, incoming_directory(&root, &name));
         let mut state = State { exists: path.try_exists()?, ..State::default() };
         state.was_mounted = local::claim_file(&root, &name).try_exists()?;
+        state.available_bytes = local::available_bytes(&root);
         if state.exists && options.measures {
             state.used_bytes = isopod_dir_tree::held(&path)?.bytes.unsigned_abs();
         }
@@ -97,6 +99,35 @@ pub(crate) async fn remove(kubelet: &Kubelet, name: &str) -> io::Result<()> {
     blocking(move || {
         let _lock = lock;
         local::remove(&root, &name)
+    })
+    .await
+}
+
+/// Returns the new path of the old files, or nothing.
+pub(crate) async fn replace(kubelet: &Kubelet, name: &str, options: ReplaceOptions) -> io::Result<String> {
+    let (root, data_dir) = (kubelet.config.local_volume_dir.clone(), kubelet.config.data_dir.clone());
+    let path = local::directory(&root, name)?;
+    let aside = root.join(format!(".replaced-{}", kubelet.now().strftime("%Y%m%dT%H%M%S%.3fZ"))).join(name);
+    let (lock, record) = (kubelet.volumes.local_locks.lock(name).await, local::claim_file(&root, name));
+    blocking(move || {
+        let _lock = lock;
+        let new = options.with.map(|other| existing(&root, &other)).transpose()?;
+        let has_old = path.try_exists()?;
+        if has_old {
+            if new.iter().chain([&path]).any(|path| local_mount::is_used_by_pods(&data_dir, path)) {
+                return Err(io::Error::new(io::ErrorKind::ResourceBusy, "a pod has the volume mounted"));
+            }
+            fs::DirBuilder::new().mode(0o700).create(aside.parent().unwrap_or(&root))?;
+            fs::rename(&path, &aside)?;
+        }
+        match new {
+            Some(new) => fs::rename(new, &path)?,
+            // A copy that arrives later must not count as mounted.
+            None if record.try_exists()? => fs::remove_file(record)?,
+            None => {}
+        }
+        File::open(&root)?.sync_all()?;
+        Ok(if has_old { aside.display().to_string() } else { String::new() })
     })
     .await
 }

@@ -134,6 +134,12 @@ pub fn directory(root: &Path, name: &str) -> io::Result<PathBuf> {
     place(root, name).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "invalid volume name"))
 }
 
+/// The free space for volumes, whether or not the root exists yet.
+pub fn available_bytes(root: &Path) -> Option<u64> {
+    let found = root.ancestors().find_map(|path| nix::sys::statvfs::statvfs(path).ok())?;
+    Some(found.blocks_available().saturating_mul(found.fragment_size()))
+}
+
 /// Where a volume is until it has arrived whole.
 pub(crate) fn incoming_directory(root: &Path, name: &str) -> PathBuf {
     root.join(format!(".incoming-{name}"))

@@ -2,6 +2,7 @@
 //!
 //! Later releases read them, so a change to their meaning needs a new [`Manifest::format`].
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,9 +11,11 @@ use anyhow::{Context, Result, bail, ensure};
 use isopod_local_volume::pipe;
 use isopod_repository::{Backup, Error, Repository, Saved, TreePath};
 use isopod_tree_transfer::{Incoming, Receiver, Sender};
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Taint};
+use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
+use super::skipped::SkippedClaim;
 use crate::progress::Progress;
 
 pub(super) const FORMAT: u32 = 1;
@@ -34,6 +37,60 @@ pub(super) struct Manifest {
     pub(super) volumes: Vec<Entry>,
     /// The resources that [`OBJECTS`] lacks, because they could not be listed.
     pub(super) unlisted: Vec<String>,
+    /// The fields from here on are empty in the backups of earlier releases.
+    pub(super) skipped: Vec<SkippedClaim>,
+    /// Whether the objects have their `managedFields`.
+    pub(super) has_field_managers: bool,
+    pub(super) has_schedule: bool,
+    /// What was set on each Node, as `kubectl label` and `kubectl taint` take it.
+    pub(super) labels: BTreeMap<String, Vec<String>>,
+    pub(super) taints: BTreeMap<String, Vec<String>>,
+}
+
+impl Manifest {
+    pub(super) fn read(repository: &Repository, backup: &Backup) -> Result<Self> {
+        let text = repository
+            .file(&backup.cluster, MANIFEST)
+            .with_context(|| format!("failed to read backup {}", backup.name))?;
+        let format = serde_json::from_slice::<serde_json::Value>(&text)
+            .ok()
+            .and_then(|found| found["format"].as_u64());
+        ensure!(
+            format == Some(FORMAT.into()),
+            "backup {} was made by a later release of isopod",
+            backup.name
+        );
+        serde_json::from_slice(&text).context("the backup's manifest is invalid")
+    }
+
+    /// Notes the nodes, without the labels and taints that the cluster gives them.
+    pub(super) fn add_nodes(&mut self, nodes: &[Node]) {
+        let is_set = |key: &str| {
+            let domain = key.split_once('/').unwrap_or_default().0;
+            !["kubernetes.io", "beta.kubernetes.io", "node.kubernetes.io", "isopod.io", "isopod.dev"]
+                .contains(&domain)
+        };
+        for node in nodes {
+            let labels = node
+                .labels()
+                .iter()
+                .filter(|(key, _)| is_set(key))
+                .map(|(key, value)| format!("{key}={value}"));
+            let taints = node
+                .spec
+                .iter()
+                .flat_map(|spec| spec.taints.iter().flatten())
+                .filter(|taint| is_set(&taint.key));
+            let value =
+                |taint: &Taint| taint.value.as_ref().map(|value| format!("={value}")).unwrap_or_default();
+            self.labels.insert(node.name_any(), labels.collect());
+            self.taints.insert(
+                node.name_any(),
+                taints.map(|taint| format!("{}{}:{}", taint.key, value(taint), taint.effect)).collect(),
+            );
+            self.nodes.push(node.name_any());
+        }
+    }
 }
 
 /// A volume that the cluster had, whether or not the backup has its files.
@@ -45,8 +102,11 @@ pub(super) struct Entry {
     pub(super) namespace: String,
     pub(super) claim: String,
     pub(super) node: String,
-    /// No pod has mounted it yet, so it has no files.
+    /// It is restored empty: no pod has mounted it yet, or its claim is excluded.
     pub(super) is_unused: bool,
+    /// Why the backup lacks it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
     pub(super) object: PersistentVolume,
 }
 
@@ -55,9 +115,14 @@ impl Entry {
         format!("{}/{}", self.namespace, self.claim)
     }
 
+    pub(super) fn place(&self) -> TreePath {
+        TreePath::Volume { namespace: self.namespace.clone(), claim: self.claim.clone() }
+    }
+
+    /// Its files, if the backup has all of them.
     pub(super) fn saved<'a>(&self, backup: &'a Backup) -> Option<&'a Saved> {
-        let place = TreePath::Volume { namespace: self.namespace.clone(), claim: self.claim.clone() };
-        backup.volumes.iter().find(|saved| saved.place == place)
+        let place = self.place();
+        backup.volumes.iter().find(|saved| saved.place == place && !backup.damaged.contains(&place))
     }
 }
 
@@ -91,19 +156,9 @@ impl Work {
     }
 
     /// Gets the files of a backup.
-    pub(super) fn fetch(&self, repository: &Repository, backup: &Backup) -> Result<Manifest> {
+    pub(super) fn fetch(&self, repository: &Repository, backup: &Backup) -> Result<()> {
         let incoming = Incoming::open(&self.directory.join("incoming"), "cluster")?;
-        extract(repository, &backup.cluster, incoming, &self.files(), "cluster")?;
-        let text = fs::read(self.files().join(MANIFEST)).context("the backup has no manifest")?;
-        let format = serde_json::from_slice::<serde_json::Value>(&text)
-            .ok()
-            .and_then(|found| found["format"].as_u64());
-        ensure!(
-            format == Some(FORMAT.into()),
-            "backup {} was made by a later release of isopod",
-            backup.name
-        );
-        serde_json::from_slice(&text).context("the backup's manifest is invalid")
+        extract(repository, &backup.cluster, incoming, &self.files(), "cluster")
     }
 }
 

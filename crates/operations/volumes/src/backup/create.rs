@@ -1,40 +1,33 @@
 //! `isopod backup create`.
-//!
-//! The volumes of a pod are read twice if they change: first while it runs, and then the files that have changed, from
-//! copies that its node makes while it is frozen.
 
-use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
-use std::{fmt, fs, io};
+use std::{fmt, fs};
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
-use futures::{StreamExt, stream};
-use isopod_api::local_directory::DirectoryState;
+use isopod_api::keys::EXCLUDE_FROM_BACKUP;
 use isopod_cli::output::{format_error, size};
+use isopod_client::Api;
+use isopod_installation::node::hostname;
 use isopod_installation::role::has_external_store;
-use isopod_local_volume::backups::Run;
-use isopod_local_volume::messages::{DEFAULT_FREEZE_SECONDS_MAX, ReadOptions, ReadReport, Writers};
-use isopod_local_volume::{Trees, pipe};
-use isopod_repository::{Access, Draft, Error, Repository, Scope, Stream, TreePath};
+use isopod_local_volume::backups::{Record, RepositoryHealth, Run};
+use isopod_local_volume::messages::DEFAULT_FREEZE_SECONDS_MAX;
+use isopod_repository::{Access, Description, Draft, Error, Repository, Scope, Share, TreePath};
 use isopod_snapshot::{Protection, SnapshotLocation, ask};
-use isopod_tree_transfer::{Capture, HardLinks, KnownFiles, Sender, Tree};
+use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kube::ResourceExt;
 use serde::{Deserialize, Serialize};
 
 use super::contents::{Entry, FORMAT, MANIFEST, Manifest, OBJECTS, SNAPSHOT, Work};
 use super::location::{Location, RepositoryFlags};
-use super::{objects, record, registry};
-use crate::cluster::{self, Cluster, Volume, while_alive};
-use crate::progress::Progress;
-use crate::{namespace_name, now, wait};
+use super::skipped::{self, SkippedClaim};
+use super::volume_saver::VolumeSaver;
+use super::{addons, record, registry};
+use crate::cluster::{Cluster, Volume};
+use crate::{namespace_name, now, objects, wait};
 
-/// After this much new data the index is read again, so that the next volume, perhaps a replica, need not store it too.
-const REINDEX_BYTES: u64 = 16 << 20;
-/// How long a node may pause in the middle of a volume.
-const SILENCE_MAX: Duration = Duration::from_secs(120);
+/// A small repository is read back whole each time.
+const VERIFY_BYTES_MIN: u64 = 256 << 20;
 
 #[derive(Args, Debug, Clone)]
 pub(super) struct Flags {
@@ -54,6 +47,9 @@ pub(super) struct Settings {
     /// Seconds that a pod may be frozen; the backup lacks the volumes of a pod that would need longer [default: 60]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     freeze_timeout_seconds: Option<u64>,
+    /// Name of the cluster in `isopod backup list`, from now on [default: the host of its first backup]
+    #[arg(long, value_name = "NAME", value_parser = crate::subdomain_name)]
+    cluster_name: Option<String>,
 }
 
 /// The error of a backup that was made, but lacks volumes.
@@ -74,7 +70,7 @@ impl fmt::Display for Partial {
 impl std::error::Error for Partial {}
 
 pub(super) fn run(flags: &Flags, data_dir: &Path) -> Result<()> {
-    let (_, run) = create(&flags.repository.location(data_dir)?, &flags.settings, data_dir)?;
+    let (_, run) = create(&flags.repository.location(data_dir)?, &flags.settings, 0, data_dir)?;
     require_whole(&run)
 }
 
@@ -82,17 +78,20 @@ pub(super) fn require_whole(run: &Run) -> Result<()> {
     if run.missing == 0 { Ok(()) } else { Err(Partial(run.missing).into()) }
 }
 
-/// Tells the clusters that share a repository apart. A restore keeps it.
-pub(super) fn cluster_id(cluster: &Cluster) -> Result<String> {
-    let namespace = objects::get(&cluster.api, "/api/v1/namespaces/kube-system")?.unwrap_or_default();
-    Ok(objects::text(&namespace["metadata"]["uid"]).to_owned())
-}
-
-/// Makes a backup, and records the attempt in the cluster.
-pub(super) fn create(location: &Location, settings: &Settings, data_dir: &Path) -> Result<(Scope, Run)> {
+/// Reads back so many percent of the repository, makes a backup, and records both in the cluster.
+pub(super) fn create(
+    location: &Location,
+    settings: &Settings,
+    verify_percent: u8,
+    data_dir: &Path,
+) -> Result<(Scope, Run)> {
     let (cluster, time) = (Cluster::connect(data_dir)?, now());
-    let work = Work::lock(data_dir)?;
-    let scope = Scope { cluster: cluster_id(&cluster)?, namespace: settings.namespace.clone() };
+    let scope = Scope { cluster: cluster.id()?, namespace: settings.namespace.clone() };
+    let (work, record) = (Work::lock(data_dir)?, wait(record::read(&cluster.api))?);
+    let name = settings
+        .cluster_name
+        .clone()
+        .or_else(|| record.cluster_name.clone().and_then(|name| crate::subdomain_name(&name).ok()));
     let mut run = Run {
         name: format!("{}-{:04x}", time.strftime("%Y%m%dT%H%M%SZ"), rand::random::<u16>()),
         time,
@@ -100,197 +99,222 @@ pub(super) fn create(location: &Location, settings: &Settings, data_dir: &Path) 
         namespace: settings.namespace.clone(),
         ..Run::default()
     };
-    let made = location.open(Access::Add).and_then(|repository| {
-        let freeze_seconds_max = settings.freeze_timeout_seconds.unwrap_or(DEFAULT_FREEZE_SECONDS_MAX);
-        let progress = Arc::new(Progress::new());
-        let maker = Maker { cluster: &cluster, repository, freeze_seconds_max, progress, added_bytes: 0 };
-        maker.make(&work, &scope, &mut run, data_dir)
+    let cluster_name = name.map_or_else(hostname, Ok)?;
+    let maker = Maker {
+        cluster: &cluster,
+        settings,
+        data_dir,
+        scope: &scope,
+        cluster_name: &cluster_name,
+        record: &record,
+    };
+    let mut health = None;
+    let made = open(location, &record).and_then(|mut repository| {
+        let known = record.repositories.get(&run.repository).filter(|_| !repository.is_new);
+        let health = health.insert(known.cloned().unwrap_or_default());
+        read_back(&mut repository, verify_percent, health);
+        let entries = maker.make(&mut repository, &work.files(), &mut run)?;
+        report_losses(&repository, health)?;
+        Ok(entries)
     });
     run.error = made.as_ref().err().map(format_error);
-    if let Err(error) = record::write(&cluster.api, &run, made.as_ref().unwrap_or(&BTreeMap::new())) {
+    let add = |record: &mut Record| {
+        record.runs.insert(0, run.clone());
+        record.repositories.extend(health.clone().map(|health| (run.repository.clone(), health)));
+        record.cluster_name = Some(cluster_name.clone());
+    };
+    let marked = wait(record::mark_volumes(&cluster.api, &run, made.as_deref().unwrap_or_default()));
+    if let Err(error) = wait(record::update(&cluster.api, &add)).and(marked) {
         eprintln!("warning: failed to record the backup in the cluster: {}", format_error(&error));
     }
     made.map(|_| (scope, run))
 }
 
-/// For each PersistentVolume, why the backup lacks it.
-pub(super) type Outcomes = BTreeMap<String, Result<(), String>>;
+/// Creates a missing repository, unless a schedule has it: its disk is then more likely not mounted.
+fn open(location: &Location, record: &Record) -> Result<Repository> {
+    let place = location.place.to_string();
+    let is_scheduled =
+        location.waits_for_locks || record.schedules.values().any(|state| state.repository == place);
+    let earlier = record.runs.iter().find(|run| run.repository == place && run.error.is_none());
+    let location = Location { was_used: is_scheduled || earlier.is_some(), ..location.clone() };
+    let repository = location.open(if is_scheduled { Access::Add } else { Access::Create }).map_err(
+        |error| match error.downcast_ref() {
+            Some(Error::Missing(_)) => {
+                anyhow::anyhow!("{error}: mount its disk, or start a new one by setting the schedule again")
+            }
+            _ => error,
+        },
+    )?;
+    if let Some(run) = earlier.filter(|_| repository.is_new) {
+        eprintln!(
+            "warning: backup {} was made to {place}, whose repository is gone: is its disk mounted?",
+            run.name
+        );
+    }
+    Ok(repository)
+}
+
+/// Comes before the backup, which then uploads again what was damaged. A failure does not stop it.
+fn read_back(repository: &mut Repository, percent: u8, health: &mut RepositoryHealth) {
+    if percent == 0 {
+        return;
+    }
+    match repository.verify(&Share::After {
+        cursor: health.cursor.clone(),
+        percent,
+        bytes_min: VERIFY_BYTES_MIN,
+    }) {
+        Ok(verified) => {
+            println!("read back {}", size(verified.bytes));
+            verified
+                .damaged_packs
+                .iter()
+                .for_each(|path| eprintln!("warning: {path} was damaged, and is now in damaged/"));
+            (health.cursor, health.verify_error) = (verified.cursor, None);
+        }
+        Err(error) => {
+            eprintln!("warning: failed to read data back: {error}");
+            health.verify_error = Some(error.to_string());
+        }
+    }
+}
+
+fn report_losses(repository: &Repository, health: &mut RepositoryHealth) -> Result<()> {
+    if repository.losses() > 0 {
+        eprintln!(
+            "warning: the repository has lost {} files; what this backup needs of them was uploaded again",
+            repository.losses()
+        );
+        let damaged = repository.backups()?.into_iter().filter(|backup| !backup.damaged.is_empty());
+        health.damaged_backups = damaged.map(|backup| backup.name).collect();
+        health
+            .damaged_backups
+            .iter()
+            .for_each(|name| eprintln!("warning: the earlier backup {name} is damaged"));
+    }
+    Ok(())
+}
 
 struct Maker<'a> {
     cluster: &'a Cluster,
-    repository: Repository,
-    freeze_seconds_max: u64,
-    progress: Arc<Progress>,
-    added_bytes: u64,
+    settings: &'a Settings,
+    data_dir: &'a Path,
+    scope: &'a Scope,
+    cluster_name: &'a str,
+    record: &'a Record,
 }
 
 impl Maker<'_> {
-    fn make(mut self, work: &Work, scope: &Scope, run: &mut Run, data_dir: &Path) -> Result<Outcomes> {
-        let (files, namespace, api) = (work.files(), scope.namespace.as_deref(), &self.cluster.api);
-        isopod_pki::make_directory(&files)?;
-        let server = match namespace {
-            Some(name) => {
-                let found = objects::get(api, &format!("/api/v1/namespaces/{name}"))?;
-                found.map(|_| String::new()).with_context(|| format!("namespace {name} does not exist"))?
-            }
-            None => snapshot(data_dir, &files)?,
-        };
-        if namespace.is_none() {
-            registry::save(api, &server, data_dir, &files)?;
-        }
-        let unlisted =
-            objects::write(api, namespace, &files.join(OBJECTS)).context("failed to save the objects")?;
+    /// `files` is the directory for the tree of the cluster.
+    fn make(&self, repository: &mut Repository, files: &Path, run: &mut Run) -> Result<Vec<Entry>> {
+        let (cluster, mut manifest) = (self.cluster, self.save_objects(files)?);
         // After the objects, so that all of their claims' volumes are among them.
-        let nodes = self.cluster.nodes()?;
-        let volumes = self.cluster.volumes(&nodes, namespace)?;
-        let (mut outcomes, mut drafts) = (Outcomes::new(), Vec::new());
-        let (present, mut indexed_bytes) = (self.find(&volumes, &mut outcomes), 0);
-        for group in cluster::groups(present, &self.cluster.pods(&volumes)?) {
-            if self.added_bytes - indexed_bytes >= REINDEX_BYTES {
-                self.repository.load()?;
-                indexed_bytes = self.added_bytes;
-            }
-            let saved = self.save_group(&group)?;
-            let outcome = saved.map(|saved| drafts.extend(saved)).map_err(|error| format_error(&error));
-            group.iter().for_each(|volume| self.note(&mut outcomes, volume, outcome.clone()));
-        }
+        let nodes = cluster.nodes()?;
+        let volumes = cluster.volumes(&nodes, self.scope.namespace.as_deref())?;
+        manifest.add_nodes(&nodes);
+        manifest.skipped = self.skipped_claims(&volumes)?;
+        let is_skipped =
+            |volume: &Volume| manifest.skipped.iter().any(|skipped| skipped.claim == volume.label());
+        let wanted: Vec<&Volume> = volumes.iter().filter(|volume| !is_skipped(volume)).collect();
+        let mut saver = VolumeSaver::new(
+            cluster,
+            repository,
+            self.settings.freeze_timeout_seconds.unwrap_or(DEFAULT_FREEZE_SECONDS_MAX),
+        );
+        let (outcomes, mut drafts) = saver.save_volumes(&wanted)?;
+        let unused = wanted.iter().filter(|volume| !outcomes.contains_key(&volume.name));
+        let reason = || "no pod has mounted it yet".to_owned();
+        manifest.skipped.extend(unused.map(|volume| SkippedClaim {
+            claim: volume.label(),
+            reason: reason(),
+            has_files: false,
+        }));
+        manifest
+            .skipped
+            .iter()
+            .for_each(|skipped| println!("{}: SKIPPED: {}", skipped.claim, skipped.reason));
         let entry = |volume: &Volume| {
             let TreePath::Volume { namespace, claim } = volume.place() else {
                 unreachable!("it is a volume")
             };
-            let (name, node, object) = (volume.name.clone(), volume.node.clone(), volume.object.clone());
-            Entry { is_unused: !outcomes.contains_key(&name), name, namespace, claim, node, object }
+            let (name, node, object, outcome) =
+                (volume.name.clone(), volume.node.clone(), volume.object.clone(), outcomes.get(&volume.name));
+            Entry {
+                is_unused: outcome.is_none(),
+                error: outcome.cloned().and_then(Result::err),
+                name,
+                namespace,
+                claim,
+                node,
+                object,
+            }
         };
-        let nodes = nodes.iter().map(ResourceExt::name_any).collect();
-        let manifest = Manifest {
-            format: FORMAT,
-            server,
-            unlisted,
-            nodes,
-            volumes: volumes.iter().map(entry).collect(),
-        };
+        manifest.volumes = volumes.iter().map(entry).collect();
         fs::write(files.join(MANIFEST), serde_json::to_vec_pretty(&manifest)?)
             .context("failed to write the manifest")?;
-        (run.volumes, run.bytes) = (drafts.len(), drafts.iter().map(Draft::bytes).sum());
-        run.missing = outcomes.len() - drafts.len();
-        drafts.push(self.save_files(&files)?);
-        self.repository.publish(&run.name, run.time, scope, drafts, run.missing)?;
-        let (name, all, added) = (&run.name, outcomes.len(), size(self.added_bytes));
-        self.progress.clear();
-        println!(
-            "backup {name} has {} of {all} volumes, and added {added} to {}",
-            run.volumes, run.repository
+        (run.volumes, run.bytes) =
+            (drafts.len(), drafts.iter().map(Draft::bytes).fold(0, u64::saturating_add));
+        (run.missing, run.skipped) = (
+            outcomes.len() - drafts.len(),
+            manifest.skipped.iter().filter(|skipped| skipped.has_files).count(),
         );
-        Ok(outcomes)
-    }
-
-    fn note(&self, outcomes: &mut Outcomes, volume: &Volume, outcome: Result<(), String>) {
-        if let Err(why) = &outcome {
-            self.progress.clear();
-            println!("{}: MISSING: {why}", volume.label());
-        }
-        outcomes.insert(volume.name.clone(), outcome);
-    }
-
-    /// The volumes that their nodes have. The others get an outcome, unless they never had files.
-    fn find<'v>(&self, volumes: &'v [Volume], outcomes: &mut Outcomes) -> Vec<&'v Volume> {
-        let (mut present, mut silent) = (Vec::new(), BTreeMap::<&str, String>::new());
-        for volume in volumes {
-            let Volume { name, node, .. } = volume;
-            let state = match silent.get(node.as_str()) {
-                _ if !volume.has_node => Err(format!("node {node} is deleted")),
-                Some(why) => Err(why.clone()),
-                None => wait(cluster::state(&self.cluster.node(node), name, None))
-                    .map_err(|error| silent.entry(node).or_insert(format_error(&error)).clone()),
-            };
-            match state.map(|state| state.exists) {
-                Ok(true) => present.push(volume),
-                Ok(false) if DirectoryState::of(&volume.object) == Some(DirectoryState::Pending) => {}
-                Ok(false) => self.note(outcomes, volume, Err(format!("node {node} has lost its directory"))),
-                Err(why) => self.note(outcomes, volume, Err(why)),
-            }
-        }
-        present
-    }
-
-    /// The outer error is the repository's, and ends the backup. The inner one is the node's.
-    fn save_group(&mut self, group: &[&Volume]) -> Result<Result<Vec<Draft>>> {
-        let is_consistent = |drafts: &[Draft]| drafts.iter().all(|draft| draft.is_consistent);
-        let mut saved = self.pass(group, Writers::Running)?;
-        if saved.as_ref().is_ok_and(|(report, drafts)| report.has_hooks || !is_consistent(drafts)) {
-            self.repository.load()?;
-            saved =
-                self.pass(group, Writers::Frozen { seconds_max: self.freeze_seconds_max, runs_hooks: true })?;
-        }
-        Ok(saved.and_then(|(report, drafts)| {
-            ensure!(is_consistent(&drafts), "its files changed while they were read");
-            self.progress.clear();
-            let frozen = match report.frozen_pods.join(", ") {
-                pods if pods.is_empty() => pods,
-                pods => format!(", froze {pods} for {} ms", report.frozen_micros.div_ceil(1000)),
-            };
-            for (volume, draft) in group.iter().zip(&drafts) {
-                println!("{}: {} on {}{frozen}", volume.label(), size(draft.bytes()), volume.node);
-            }
-            report.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
-            Ok(drafts)
-        }))
-    }
-
-    fn pass(&mut self, group: &[&Volume], writers: Writers) -> Result<Result<(ReadReport, Vec<Draft>)>> {
-        let (first, node) = (&group[0].name, self.cluster.node(&group[0].node));
-        let (mut known, mut baselines) = (Vec::new(), Vec::new());
-        for volume in group {
-            let baseline = self.repository.baseline(&volume.place(), &volume.node)?;
-            baseline.known.write(&mut known)?;
-            baselines.push(baseline);
-        }
-        let with = group[1..].iter().map(|volume| volume.name.clone()).collect();
-        let options = ReadOptions { with, writers, repeats_hard_links: true };
-        let (report, trees) = match wait(while_alive(&node, first, node.read(first, &options, known.into())))
-        {
-            Ok(read) => read,
-            Err(error) => return Ok(Err(error)),
+        drafts.push(saver.save_files(files)?);
+        let added = size(saver.added_bytes);
+        drop(saver);
+        let description = Description {
+            name: run.name.clone(),
+            time: run.time,
+            scope: self.scope.clone(),
+            cluster_name: self.cluster_name.to_owned(),
+            ca: isopod_snapshot::authority(&self.data_dir.join("pki")).ok().flatten(),
+            missing: run.missing,
+            skipped: run.skipped,
         };
-        let progress = self.progress.clone();
-        let (stream, mut drafts) =
-            (Stream::new(pipe::reader(patient(trees)), move |bytes| progress.add(bytes)), Vec::new());
-        for (volume, baseline) in group.iter().zip(baselines) {
-            let saved = stream.listing().map_err(Error::Transfer).and_then(|listing| {
-                self.progress.begin(&volume.label(), listing.sent_bytes());
-                self.repository.save(&baseline, listing, &stream)
-            });
-            match saved {
-                Err(Error::Transfer(error)) => return Ok(Err(anyhow!("node {}: {error}", node.node()))),
-                saved => drafts.push(saved?),
-            }
+        repository.publish(&description, drafts)?;
+        let skipped = if run.skipped > 0 { format!(", skips {} claims", run.skipped) } else { String::new() };
+        println!(
+            "backup {} has {} of {} volumes{skipped}, and added {added} to {}",
+            run.name,
+            run.volumes,
+            outcomes.len(),
+            run.repository
+        );
+        Ok(manifest.volumes)
+    }
+
+    /// Writes all files of the cluster's tree but its manifest, which it begins.
+    fn save_objects(&self, files: &Path) -> Result<Manifest> {
+        let (api, namespace, data_dir) = (&self.cluster.api, self.scope.namespace.as_deref(), self.data_dir);
+        isopod_pki::make_directory(files)?;
+        let has_schedule = !self.record.schedules.is_empty();
+        let mut manifest =
+            Manifest { format: FORMAT, has_field_managers: true, has_schedule, ..Manifest::default() };
+        if let Some(name) = namespace {
+            wait(Api::<Namespace>::all(api.clone()).get_opt(name))?
+                .with_context(|| format!("namespace {name} does not exist"))?;
+        } else {
+            manifest.server = snapshot(data_dir, files)?;
+            registry::save(api, &manifest.server, data_dir, files)?;
+            addons::save(data_dir, files)?;
         }
-        self.added_bytes += drafts.iter().map(Draft::added_bytes).sum::<u64>();
-        Ok(Ok((report, drafts)))
+        manifest.unlisted =
+            objects::write(api, namespace, &files.join(OBJECTS)).context("failed to save the objects")?;
+        Ok(manifest)
     }
 
-    fn save_files(&mut self, files: &Path) -> Result<Draft> {
-        let capture = Capture::idle(Tree::settled(files, HardLinks::Repeated)?, &KnownFiles::default())?;
-        let (writer, body) = pipe::writer();
-        // The stream has its error.
-        std::thread::spawn(move || Sender::new(writer).tree(&capture));
-        let stream = Stream::new(pipe::reader(body), |_| {});
-        let baseline =
-            self.repository.baseline(&TreePath::Cluster, &isopod_installation::node::hostname()?)?;
-        let draft = self.repository.save(&baseline, stream.listing()?, &stream)?;
-        ensure!(draft.is_consistent, "{} changed while it was read", files.display());
-        self.added_bytes += draft.added_bytes();
-        Ok(draft)
+    fn skipped_claims(&self, volumes: &[Volume]) -> Result<Vec<SkippedClaim>> {
+        let (mut claims, all) = (self.cluster.all::<PersistentVolumeClaim>()?, self.cluster.all()?);
+        claims.retain(|claim| self.scope.namespace.is_none() || claim.namespace() == self.scope.namespace);
+        for (claim, value) in
+            claims.iter().filter_map(|claim| Some((claim, skipped::is_excluded(claim).err()?)))
+        {
+            eprintln!(
+                "warning: {} is backed up, since {EXCLUDE_FROM_BACKUP} is {value:.20?} and not \"true\"",
+                skipped::label(claim)
+            );
+        }
+        Ok(claims.iter().filter_map(|claim| skipped::of(claim, volumes, &all)).collect())
     }
-}
-
-/// Fails if nothing arrives for [`SILENCE_MAX`].
-fn patient(trees: Trees) -> impl futures::Stream<Item = io::Result<bytes::Bytes>> + Send {
-    stream::unfold(trees, async |mut trees| {
-        let silent = || Some(Err(io::Error::new(io::ErrorKind::TimedOut, "the node sends nothing")));
-        let piece = tokio::time::timeout(SILENCE_MAX, trees.next()).await.unwrap_or_else(|_| silent());
-        Some((piece?, trees))
-    })
 }
 
 /// Saves the store with the cluster's keys, which the repository encrypts. Returns the server's name.

@@ -7,20 +7,21 @@ use std::{fs, io};
 
 use anyhow::{Context, Result, ensure};
 use futures::future::BoxFuture;
-use isopod_api::keys::{DIRECTORY, MOVE};
-use isopod_api::local_directory::DirectoryState;
 use isopod_backoff::Exponential;
 use isopod_cli::output::format_error;
+use isopod_client::Api;
 use isopod_client::api_error::has_code;
 use isopod_kubelet::LOCAL_VOLUME_DIR;
 use isopod_rules::local_volumes::VolumeRoot;
 use isopod_rules::pod::is_terminal;
+use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, PostParams};
-use kube::{Api, ResourceExt};
 use serde::{Deserialize, Serialize};
 
-use super::sanitize;
+use super::upload;
+use crate::sanitize;
 
 /// The record in the data directory while the restore runs.
 const UNFINISHED: &str = "backup-restore-unfinished.json";
@@ -35,6 +36,9 @@ const QUIET_TRIES: u32 = 8;
 #[serde(rename_all = "camelCase")]
 pub(super) struct Restored {
     pub(super) backup: String,
+    /// When that began.
+    #[serde(default)]
+    pub(super) time: Option<Timestamp>,
     /// The PersistentVolumes whose directories it has put here.
     pub(super) volumes: Vec<String>,
     /// Those that had none yet.
@@ -77,10 +81,13 @@ impl Restored {
             Ok(isopod_pki::write_private(&path, &serde_json::to_vec_pretty(left)?)?)
         };
         let nodes = Api::<Node>::all(api.clone());
-        let root = VolumeRoot::of(&nodes.get(node).await?).context("this node keeps no volumes")?;
-        // The Node may still be as the old machine had it.
-        let root = VolumeRoot { directory: data_dir.join(LOCAL_VOLUME_DIR).display().to_string(), ..root };
-        self.assign_volumes(api, &root).await?;
+        if !self.volumes.is_empty() || !self.unused_volumes.is_empty() {
+            let root = upload::root_of(&nodes.get(node).await?)?;
+            // The Node may still be as the old machine had it.
+            let root =
+                VolumeRoot { directory: data_dir.join(LOCAL_VOLUME_DIR).display().to_string(), ..root };
+            self.assign_volumes(api, &root).await?;
+        }
         (self.volumes, self.unused_volumes) = Default::default();
         self.departed.retain(|name| name != node);
         save(&self)?;
@@ -118,13 +125,7 @@ impl Restored {
         let volumes = Api::<PersistentVolume>::all(api.clone());
         for name in self.volumes.iter().chain(&self.unused_volumes) {
             let Some(mut volume) = volumes.get_opt(name).await? else { continue };
-            root.assign(&mut volume);
-            volume.annotations_mut().remove(MOVE);
-            if self.volumes.contains(name) {
-                volume
-                    .annotations_mut()
-                    .insert(DIRECTORY.to_owned(), DirectoryState::Created.as_str().to_owned());
-            }
+            upload::assign(&mut volume, root, self.volumes.contains(name), self.time);
             unless_gone(volumes.replace(name, &PostParams::default(), &volume).await)?;
         }
         Ok(())

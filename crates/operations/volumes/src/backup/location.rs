@@ -1,28 +1,34 @@
 //! The repository that the flags name, in a directory or in a bucket.
 
 use std::io;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use bytes::Bytes;
 use clap::Args;
-use isopod_api::error_chain::with_causes;
 use isopod_backup::BucketFlags;
 use isopod_cli::flag_file;
+use isopod_cli::wait::in_time;
+use isopod_installation::admin::admin_client;
 use isopod_installation::node::hostname;
-use isopod_repository::{Access, Directory, Holder, Repository, Store};
-use isopod_snapshot::{Secret, SnapshotLocation, s3};
+use isopod_installation::process::{Process, pause};
+use isopod_repository::{Access, Directory, Error, Holder, LockOwner, Repository, Store};
+use isopod_snapshot::{Secret, SnapshotLocation};
 use serde::{Deserialize, Serialize};
-use tokio::runtime::Handle;
 
+use super::bucket::Bucket;
+use super::schedule::storage;
+use crate::wait;
+
+/// How long a scheduled backup waits for other programs' locks. That of a lost machine has lapsed by then.
+const LOCK_WAIT_MAX: Duration = Duration::from_secs(35 * 60);
 /// For a new repository. Whoever can read it can guess offline.
 const PASSPHRASE_CHARACTERS_MIN: usize = 12;
 
 #[derive(Args, Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct RepositoryFlags {
-    /// Directory of a restic repository, or a bucket as s3:HOST/BUCKET[/FOLDER] [default: that of this server's schedule]
+    /// Directory of a restic repository, or a bucket as s3:HOST/BUCKET[/FOLDER] [default: that of the schedule]
     #[arg(long, requires = "passphrase_file", value_name = "DIR|s3:URL", help_heading = "Repository")]
     repository: Option<String>,
     /// File with the passphrase that encrypts the repository
@@ -36,7 +42,22 @@ pub(super) struct RepositoryFlags {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Location {
     pub(super) place: SnapshotLocation,
-    passphrase: Secret,
+    pub(super) passphrase: Secret,
+    /// Whether the cluster has used it before, so that a failure to reach it is an outage.
+    #[serde(skip)]
+    pub(super) was_used: bool,
+    #[serde(skip)]
+    pub(super) waits_for_locks: bool,
+}
+
+/// The repository of the cluster's schedule.
+fn scheduled(data_dir: &Path) -> Result<Option<Location>> {
+    let own = storage::own_copy(data_dir);
+    if matches!(own, Ok(Some(_))) || Process::running_server(data_dir).is_err() {
+        return Ok(own?.map(|schedule| schedule.location));
+    }
+    let schedules = wait(in_time(async { storage::read(&admin_client(data_dir).await?).await }))?;
+    Ok(storage::main_one(&schedules).map(|schedule| schedule.location.clone()))
 }
 
 impl RepositoryFlags {
@@ -47,8 +68,7 @@ impl RepositoryFlags {
             "the --s3-… flags need --repository s3:URL"
         );
         let Some((text, file)) = self.repository.as_ref().zip(self.passphrase_file.as_ref()) else {
-            let schedule = super::schedule::read(data_dir)?;
-            return Ok(schedule.context("pass --repository and --passphrase-file")?.location);
+            return scheduled(data_dir)?.context("pass --repository and --passphrase-file");
         };
         let place = match bucket {
             Some(url) => self.bucket.location(url).context("--repository")?,
@@ -61,21 +81,25 @@ impl RepositoryFlags {
         };
         // As restic reads it.
         let passphrase = flag_file::text("passphrase-file", file)?.trim().to_owned();
-        Ok(Location { place, passphrase: passphrase.into() })
+        Ok(Location { place, passphrase: passphrase.into(), was_used: false, waits_for_locks: false })
     }
 }
 
+fn holder() -> Result<Holder> {
+    Ok(Holder { host: hostname()?, pid: std::process::id(), now: Arc::new(crate::now) })
+}
+
 impl Location {
-    pub(super) fn open(&self, access: Access) -> Result<Repository> {
-        let store: Arc<dyn Store> = match &self.place {
+    fn store(&self) -> Result<Arc<dyn Store>> {
+        Ok(match &self.place {
             SnapshotLocation::Directory(path) => Arc::new(Directory(path.clone())),
-            SnapshotLocation::S3(location) => Arc::new(Bucket {
-                client: s3::Client::new(location)?,
-                name: location.to_string(),
-                runtime: Handle::current(),
-            }),
-        };
-        if access == Access::Add && self.passphrase.reveal().chars().count() < PASSPHRASE_CHARACTERS_MIN {
+            SnapshotLocation::S3(location) => Arc::new(Bucket::new(location, self.was_used)?),
+        })
+    }
+
+    pub(super) fn open(&self, access: Access) -> Result<Repository> {
+        let (store, begun) = (self.store()?, Instant::now());
+        if access == Access::Create && self.passphrase.reveal().chars().count() < PASSPHRASE_CHARACTERS_MIN {
             let is_new =
                 store.read("config", None).is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
             ensure!(
@@ -83,49 +107,28 @@ impl Location {
                 "--passphrase-file: the passphrase must have at least {PASSPHRASE_CHARACTERS_MIN} characters"
             );
         }
-        let holder = Holder { host: hostname()?, pid: std::process::id(), now: Arc::new(crate::now) };
-        Ok(Repository::open(store, self.passphrase.reveal(), access, holder)?)
-    }
-}
-
-struct Bucket {
-    client: s3::Client,
-    name: String,
-    runtime: Handle,
-}
-
-impl Bucket {
-    fn wait<T, E: std::error::Error>(&self, request: impl Future<Output = Result<T, E>>) -> io::Result<T> {
-        self.runtime.block_on(request).map_err(|error| io::Error::other(with_causes(&error)))
-    }
-}
-
-impl Store for Bucket {
-    fn location(&self) -> String {
-        self.name.clone()
+        let repository = loop {
+            match Repository::open(store.clone(), self.passphrase.reveal(), access, holder()?) {
+                // Two clusters with the same schedule would otherwise meet each time.
+                Err(Error::Locked(_)) if self.waits_for_locks && begun.elapsed() < LOCK_WAIT_MAX => {
+                    pause(Duration::from_millis(rand::random_range(2000..20_000)));
+                }
+                opened => break opened?,
+            }
+        };
+        if repository.is_new {
+            println!("created a repository at {}", self.place);
+        }
+        if let Some(owner) = &repository.ignored_lock {
+            eprintln!(
+                "warning: the repository is locked by {owner}; if that still prunes it, this command may fail, and can be repeated"
+            );
+        }
+        Ok(repository)
     }
 
-    fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        let files = self.wait(self.client.list_below(folder))?.into_iter();
-        let named =
-            files.map(|found| (found.file.rsplit('/').next().unwrap_or_default().to_owned(), found.bytes));
-        // Some servers list folders.
-        Ok(named.filter(|(name, _)| !name.is_empty()).collect())
-    }
-
-    fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
-        self.wait(self.client.read(path, range))?.ok_or_else(|| io::ErrorKind::NotFound.into())
-    }
-
-    fn write(&self, path: &str, parts: &[Bytes]) -> io::Result<()> {
-        self.wait(self.client.write(path, parts.concat().into()))
-    }
-
-    fn remove(&self, path: &str) -> io::Result<()> {
-        self.wait(self.client.delete(path))
-    }
-
-    fn is_remote(&self) -> bool {
-        true
+    /// The owners of the locks that were removed, and of those that stay.
+    pub(super) fn unlock(&self) -> Result<(Vec<LockOwner>, Vec<LockOwner>)> {
+        Ok(Repository::unlock(self.store()?, self.passphrase.reveal(), holder()?)?)
     }
 }

@@ -1,29 +1,18 @@
-//! `isopod backup list`, `check` and `prune`, which need only the repository.
+//! `isopod backup check`, `prune`, `delete` and `unlock`, which need only the repository.
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
-use isopod_cli::output::{size, table};
-use isopod_repository::{Access, Backup, Saved, Scope, surplus};
-use serde_json::json;
+use isopod_cli::output::{format_error, list, size};
+use isopod_repository::{Access, Backup, Error, Findings, Repository, Retention, Scope};
+use serde::{Deserialize, Serialize};
 
 use super::location::{Location, RepositoryFlags};
-use crate::Output;
+use super::record;
 
-/// How much of a cluster's ID tells it from the others in a table.
-const CLUSTER_CHARACTERS: usize = 8;
 /// One damaged pack may affect any number of files.
 const FAULTS_SHOWN: usize = 20;
-
-#[derive(Args, Debug, Clone)]
-pub(super) struct ListFlags {
-    /// Output format
-    #[arg(short, long, default_value = "table", value_name = "FORMAT")]
-    output: Output,
-    #[command(flatten)]
-    repository: RepositoryFlags,
-}
 
 #[derive(Args, Debug, Clone)]
 pub(super) struct CheckFlags {
@@ -34,76 +23,165 @@ pub(super) struct CheckFlags {
     repository: RepositoryFlags,
 }
 
+/// The backups to keep of each cluster, and of each namespace that is backed up on its own.
+#[derive(Args, Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[command(next_help_heading = "Retention")]
+pub(super) struct RetentionFlags {
+    /// Keep the newest N whole backups
+    #[arg(long, visible_alias = "keep-last", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) keep: Option<u32>,
+    /// Keep the newest backup of each of the last N days that have one
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep_daily: Option<u32>,
+    /// The same for weeks
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep_weekly: Option<u32>,
+    /// The same for months
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    keep_monthly: Option<u32>,
+}
+
+impl RetentionFlags {
+    pub(super) fn retention(&self) -> Retention {
+        let [last, daily, weekly, monthly] =
+            [self.keep, self.keep_daily, self.keep_weekly, self.keep_monthly]
+                .map(|count| count.unwrap_or(0) as usize);
+        Retention { last, daily, weekly, monthly }
+    }
+}
+
 #[derive(Args, Debug, Clone)]
 pub(super) struct PruneFlags {
-    /// Number of whole backups to keep of each cluster, and of each namespace that is backed up on its own
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    keep: u32,
+    /// Only list the backups that would be removed
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    repository: RepositoryFlags,
+    #[command(flatten)]
+    retention: RetentionFlags,
+}
+
+#[derive(Args, Debug, Clone)]
+pub(super) struct DeleteFlags {
+    /// Backup names, as shown by `isopod backup list`
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
     #[command(flatten)]
     repository: RepositoryFlags,
 }
 
-pub(super) fn list(flags: &ListFlags, data_dir: &Path) -> Result<()> {
-    let backups = flags.repository.location(data_dir)?.open(Access::Read)?.backups();
-    if flags.output == Output::Json {
-        let volume =
-            |saved: &Saved| json!({"path": saved.place.path(), "node": saved.node(), "bytes": saved.bytes()});
-        let row = |backup: &Backup| {
-            json!({"name": backup.name, "time": backup.time, "cluster": backup.scope.cluster,
-                "namespace": backup.scope.namespace, "missing": backup.missing,
-                "volumes": backup.volumes.iter().map(volume).collect::<Vec<_>>()})
-        };
-        println!("{}", serde_json::to_string_pretty(&backups.iter().map(row).collect::<Vec<_>>())?);
-        return Ok(());
-    }
-    let row = |backup: &Backup| {
-        [
-            backup.name.clone(),
-            format!("{:.0}", backup.time),
-            backup.scope.cluster.chars().take(CLUSTER_CHARACTERS).collect(),
-            backup.scope.namespace.clone().unwrap_or_else(|| "<all>".to_owned()),
-            backup.volumes.len().to_string(),
-            size(backup.volumes.iter().chain([&backup.cluster]).map(Saved::bytes).sum()),
-            if backup.is_whole() {
-                "whole".to_owned()
-            } else {
-                format!("partial, {} missing", backup.missing)
-            },
-        ]
-    };
-    print!(
-        "{}",
-        table(["NAME", "TIME", "CLUSTER", "NAMESPACE", "VOLUMES", "SIZE", "STATUS"], backups.iter().map(row))
-    );
-    Ok(())
-}
-
 pub(super) fn check(flags: &CheckFlags, data_dir: &Path) -> Result<()> {
-    let repository = flags.repository.location(data_dir)?.open(Access::Exclusive)?;
-    let faults = repository.check(flags.read_data)?;
-    faults.iter().take(FAULTS_SHOWN).for_each(|fault| println!("{fault}"));
+    let location = flags.repository.location(data_dir)?;
+    let checked = location.open(Access::Exclusive).and_then(|mut repository| {
+        Ok((repository.check(flags.read_data)?, repository.listed_backups().len()))
+    });
+    let (Findings { repairs, damaged_backups, faults }, count) = checked.inspect_err(|error| {
+        // A wrong passphrase or a lock says nothing about the repository.
+        if let Some(Error::Missing(_) | Error::Damaged(_) | Error::Store { action: "read", .. }) =
+            error.downcast_ref()
+        {
+            record::health(data_dir, &location, &|health| health.check_error = Some(format_error(error)));
+        }
+    })?;
+    repairs.iter().chain(faults.iter().take(FAULTS_SHOWN)).for_each(|line| println!("{line}"));
+    for Backup { name, damaged, .. } in &damaged_backups {
+        println!(
+            "{name} has lost data of {}",
+            list(&damaged.iter().map(|place| place.path().display().to_string()).collect::<Vec<_>>())
+        );
+    }
+    let names: Vec<String> = damaged_backups.into_iter().map(|backup| backup.name).collect();
+    record::health(data_dir, &location, &|health| {
+        (health.damaged_backups, health.check_error) = (names.clone(), faults.first().cloned());
+        health.verify_error.take_if(|_| flags.read_data);
+    });
+    if !names.is_empty() {
+        bail!(Error::DamagedBackups(names));
+    }
     ensure!(
         faults.is_empty(),
-        "the repository is damaged, with {} errors: see `restic repair`",
+        "the repository is damaged, with {} errors: if the next check fails too, see `restic repair`",
         faults.len()
     );
     let what = if flags.read_data { "intact" } else { "there; --read-data also verifies it" };
-    println!("all data of the {} backups is {what}", repository.backups().len());
+    println!("all data of the {count} backups is {what}");
     Ok(())
 }
 
 pub(super) fn prune(flags: &PruneFlags, data_dir: &Path) -> Result<()> {
-    prune_to(&flags.repository.location(data_dir)?, flags.keep as usize, None)
+    ensure!(
+        flags.retention != RetentionFlags::default(),
+        "pass --keep, --keep-daily, --keep-weekly or --keep-monthly"
+    );
+    let (location, retention) = (flags.repository.location(data_dir)?, flags.retention.retention());
+    if !flags.dry_run {
+        return prune_to(&location, retention, None, data_dir);
+    }
+    let backups = location.open(Access::Read)?.backups()?;
+    let surplus = retention.surplus(&backups);
+    surplus.iter().for_each(|backup| println!("would delete {}", backup.name));
+    println!("would keep {} of {} backups", backups.len() - surplus.len(), backups.len());
+    Ok(())
 }
 
 /// Removes the surplus backups of one scope, or of all.
-pub(super) fn prune_to(location: &Location, keep: usize, scope: Option<&Scope>) -> Result<()> {
+pub(super) fn prune_to(
+    location: &Location,
+    retention: Retention,
+    scope: Option<&Scope>,
+    data_dir: &Path,
+) -> Result<()> {
     let mut repository = location.open(Access::Exclusive)?;
-    let backups = repository.backups();
-    let mut removed = surplus(&backups, keep);
+    let backups = repository.backups()?;
+    let mut removed = retention.surplus(&backups);
     removed.retain(|backup| scope.is_none_or(|scope| *scope == backup.scope));
-    let freed = repository.prune(&removed)?;
+    remove(&mut repository, &removed, location, data_dir)
+}
+
+pub(super) fn delete(flags: &DeleteFlags, data_dir: &Path) -> Result<()> {
+    let location = flags.repository.location(data_dir)?;
+    let mut repository = location.open(Access::Exclusive)?;
+    let backups = repository.listed_backups();
+    let find = |name: &String| {
+        backups
+            .iter()
+            .find(|backup| backup.name == *name)
+            .with_context(|| format!("the repository has no backup {name:?}"))
+    };
+    let removed = flags.names.iter().map(find).collect::<Result<Vec<_>>>()?;
+    remove(&mut repository, &removed, &location, data_dir)
+}
+
+fn remove(
+    repository: &mut Repository,
+    removed: &[&Backup],
+    location: &Location,
+    data_dir: &Path,
+) -> Result<()> {
+    repository.forget(removed)?;
     removed.iter().for_each(|backup| println!("deleted {}", backup.name));
-    println!("freed {}", size(freed));
+    let freed = repository.prune();
+    let damaged = match &freed {
+        Ok(_) => Some(Vec::new()),
+        Err(Error::DamagedBackups(names)) => Some(names.clone()),
+        Err(_) => None,
+    };
+    if let Some(names) = damaged {
+        record::health(data_dir, location, &|health| {
+            (health.damaged_backups, health.prune_error) = (names.clone(), None)
+        });
+    }
+    println!("freed {}", size(freed.context("no space was freed")?));
+    Ok(())
+}
+
+pub(super) fn unlock(flags: &RepositoryFlags, data_dir: &Path) -> Result<()> {
+    let (removed, kept) = flags.location(data_dir)?.unlock()?;
+    removed.iter().for_each(|owner| println!("removed the lock of {owner}"));
+    kept.iter().for_each(|owner| println!("kept the lock of {owner}, which is running"));
+    if removed.is_empty() && kept.is_empty() {
+        println!("the repository has no locks");
+    }
     Ok(())
 }

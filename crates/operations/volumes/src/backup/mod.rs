@@ -1,18 +1,27 @@
-//! `isopod backup create|list|check|prune|restore|schedule`.
+//! `isopod backup`.
 
+mod addons;
+mod bucket;
+mod claims;
 mod contents;
+mod copy;
 mod create;
 pub mod first_start;
+mod helm;
 mod location;
 mod machine;
 mod maintain;
 mod namespace;
-mod objects;
 mod record;
+mod recreate;
 mod registry;
 mod restore;
-pub(crate) mod sanitize;
 pub mod schedule;
+mod selection;
+mod show;
+mod skipped;
+mod upload;
+mod volume_saver;
 
 use std::path::PathBuf;
 
@@ -43,35 +52,51 @@ enum BackupCommand {
     Create(create::Flags),
     /// List the backups in a repository
     #[command(alias = "ls")]
-    List(maintain::ListFlags),
+    List(show::ListFlags),
+    /// Show a backup, and what it has of each claim
+    Describe(show::DescribeFlags),
     /// Check that a repository has all data of its backups
     Check(maintain::CheckFlags),
     /// Remove old backups and the data that only they need; the last whole backup always stays
     Prune(maintain::PruneFlags),
-    /// Restore the cluster on a stopped or new server, or one namespace into a running cluster
+    /// Remove backups by name, and the data that only they need
+    #[command(alias = "rm")]
+    Delete(maintain::DeleteFlags),
+    /// Remove the repository's locks, except those of processes that run on this machine
+    Unlock(location::RepositoryFlags),
+    /// Restore the cluster on a stopped or new server, or a namespace or volumes into a running cluster
     Restore(restore::Flags),
-    /// Set, disable or show this server's backup schedule
+    /// Set, disable or show the cluster's backup schedule
     Schedule(schedule::Flags),
     /// Make the scheduled backup now, and prune
     #[command(hide = true)]
-    RunSchedule,
+    RunSchedule {
+        /// Name of the schedule
+        #[arg(long)]
+        name: Option<String>,
+    },
 }
 
 /// Runs the command.
 pub fn run(args: BackupArgs) -> LocalBoxFuture<'static, Result<()>> {
     crate::blocking(move || {
         let data_dir = &std::path::absolute(&args.data_dir).context("--data-dir")?;
-        match args.command {
-            BackupCommand::List(flags) => return maintain::list(&flags, data_dir),
-            BackupCommand::Check(flags) => return maintain::check(&flags, data_dir),
-            BackupCommand::Prune(flags) => return maintain::prune(&flags, data_dir),
-            _ => data_dir::require_entry(data_dir)?,
+        if let BackupCommand::Create(_) | BackupCommand::Restore(_) | BackupCommand::Schedule(_) =
+            args.command
+        {
+            data_dir::require_entry(data_dir)?;
         }
         match args.command {
             BackupCommand::Create(flags) => create::run(&flags, data_dir),
+            BackupCommand::List(flags) => show::list(&flags, data_dir),
+            BackupCommand::Describe(flags) => show::describe(&flags, data_dir),
+            BackupCommand::Check(flags) => maintain::check(&flags, data_dir),
+            BackupCommand::Prune(flags) => maintain::prune(&flags, data_dir),
+            BackupCommand::Delete(flags) => maintain::delete(&flags, data_dir),
+            BackupCommand::Unlock(flags) => maintain::unlock(&flags, data_dir),
             BackupCommand::Restore(flags) => restore::run(&flags, data_dir),
             BackupCommand::Schedule(flags) => schedule::set(&flags, data_dir),
-            _ => schedule::run_once(data_dir),
+            BackupCommand::RunSchedule { name } => schedule::run_once(name.as_deref(), data_dir),
         }
     })
 }

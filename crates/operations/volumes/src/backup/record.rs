@@ -1,44 +1,84 @@
-//! Records a backup in the cluster, for `isopod status`, `isopod volume list`, metrics and the console.
+//! Records backups and the health of their repository in the cluster, for `isopod status`, `isopod volume list`, metrics
+//! and the console.
 
-use anyhow::Result;
+use std::path::Path;
+
+use anyhow::{Context, Result};
 use isopod_api::keys::{BACKUP_ERROR, LAST_BACKUP};
+use isopod_cli::output::format_error;
+use isopod_cli::wait::in_time;
+use isopod_client::Api;
 use isopod_client::api_error::has_code;
-use isopod_local_volume::backups::{self, CONFIG_MAP, NAMESPACE, Run};
-use k8s_openapi::api::core::v1::ConfigMap;
+use isopod_installation::admin::admin_client;
+use isopod_installation::process::Process;
+use isopod_local_volume::backups::{CONFIG_MAP, NAMESPACE, Record, RepositoryHealth, Run};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume};
+use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
 
-use super::create::Outcomes;
-use super::objects::{collection, get, request};
+use super::contents::Entry;
+use super::location::Location;
+use crate::wait;
 
-/// Other servers may record their backups at the same time.
-const TRIES: usize = 5;
+/// Other servers may write at the same time.
+pub(super) const TRIES: usize = 5;
 
-pub(super) fn write(api: &kube::Client, run: &Run, outcomes: &Outcomes) -> Result<()> {
-    for (volume, outcome) in outcomes {
-        let annotations = match outcome {
-            Ok(()) => json!({LAST_BACKUP: format!("{:.0}", run.time), BACKUP_ERROR: null}),
-            Err(why) => json!({BACKUP_ERROR: why}),
+pub(super) async fn read(api: &kube::Client) -> Result<Record> {
+    let map = Api::<ConfigMap>::namespaced(api.clone(), NAMESPACE).get_opt(CONFIG_MAP).await;
+    Ok(map.context("failed to get the record of backups")?.as_ref().map(Record::of).unwrap_or_default())
+}
+
+/// Changes the record, and returns it.
+pub(super) async fn update(api: &kube::Client, change: &(dyn Fn(&mut Record) + Sync)) -> Result<Record> {
+    let (maps, mut tries) = (Api::<ConfigMap>::namespaced(api.clone(), NAMESPACE), 0);
+    loop {
+        let mut map = maps.get_opt(CONFIG_MAP).await?.unwrap_or_default();
+        let mut record = Record::of(&map);
+        change(&mut record);
+        if record == Record::of(&map) {
+            return Ok(record);
+        }
+        record.clone().store(&mut map);
+        let written = match map.metadata.resource_version {
+            Some(_) => maps.replace(CONFIG_MAP, &PostParams::default(), &map).await,
+            None => maps.create(&PostParams::default(), &map).await,
         };
-        let (path, patch) = (
-            format!("/api/v1/persistentvolumes/{volume}"),
-            json!({"metadata": {"annotations": annotations}}),
-        );
-        match request(api, "PATCH", &path, &patch) {
+        tries += 1;
+        match written {
+            Err(error) if has_code(&error, 409) && tries < TRIES => {}
+            written => return Ok(written.map(|_| record)?),
+        }
+    }
+}
+
+/// Notes in each volume whether a backup has it.
+pub(super) async fn mark_volumes(api: &kube::Client, run: &Run, entries: &[Entry]) -> Result<()> {
+    for entry in entries {
+        let annotations = match &entry.error {
+            None if entry.is_unused => json!({BACKUP_ERROR: null}),
+            None => json!({LAST_BACKUP: format!("{:.0}", run.time), BACKUP_ERROR: null}),
+            Some(why) => json!({BACKUP_ERROR: why}),
+        };
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+        match Api::<PersistentVolume>::all(api.clone())
+            .patch(&entry.name, &PatchParams::default(), &patch)
+            .await
+        {
             Err(error) if !has_code(&error, 404) => return Err(error.into()),
             _ => {}
         }
     }
-    let all = collection("v1", Some(NAMESPACE), "configmaps");
-    let (own, mut tries) = (format!("{all}/{CONFIG_MAP}"), 0);
-    loop {
-        let old = get(api, &own)?;
-        let (method, path) = if old.is_some() { ("PUT", &own) } else { ("POST", &all) };
-        let mut map: ConfigMap = old.map(serde_json::from_value).transpose()?.unwrap_or_default();
-        backups::add(&mut map, run.clone());
-        tries += 1;
-        match request(api, method, path, &serde_json::to_value(&map)?) {
-            Err(error) if has_code(&error, 409) && tries < TRIES => {}
-            written => return Ok(written.map(drop)?),
-        }
+    Ok(())
+}
+
+/// Records what a command has found out about a repository, if a server runs here.
+pub(super) fn health(data_dir: &Path, location: &Location, change: &(dyn Fn(&mut RepositoryHealth) + Sync)) {
+    if Process::running_server(data_dir).is_err() {
+        return;
+    }
+    let change =
+        |record: &mut Record| change(record.repositories.entry(location.place.to_string()).or_default());
+    if let Err(error) = wait(in_time(async { update(&admin_client(data_dir).await?, &change).await })) {
+        eprintln!("warning: failed to record the result in the cluster: {}", format_error(&error));
     }
 }

@@ -1,106 +1,107 @@
-//! `isopod backup restore`: its flags, and which backup they mean.
+//! `isopod backup restore`: its flags, and which kind of restore they mean.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
-use clap::Args;
+use anyhow::{Result, ensure};
+use clap::{ArgGroup, Args};
 use isopod_cli::output::list;
 use isopod_repository::{Access, Backup};
 
 use super::contents::Entry;
-use super::create::cluster_id;
 use super::location::RepositoryFlags;
-use super::{machine, namespace};
+use super::selection::Selection;
+use super::{claims, machine, namespace};
 use crate::cluster::Cluster;
 use crate::namespace_name;
 
-const LATEST: &str = "latest";
-
 #[derive(Args, Debug, Clone)]
+#[command(group = ArgGroup::new("part").multiple(true).args(["namespace", "claim", "lost_volumes"]))]
 pub(super) struct Flags {
-    /// Backup name, as shown by `isopod backup list`, or "latest"
-    backup: String,
-    /// Restore a backup even if it lacks volumes; their pods then wait
-    #[arg(long)]
+    #[command(flatten)]
+    selection: Selection,
+    /// Restore a backup even if it lacks volumes or has lost their data; their pods then wait
+    #[arg(long, conflicts_with_all = ["claim", "lost_volumes"])]
     pub(super) allow_partial: bool,
+    /// Only check the restore, and show what it would do
+    #[arg(long)]
+    pub(super) dry_run: bool,
     /// Move this server's store and volumes aside, if it has any
-    #[arg(long, conflicts_with = "namespace", help_heading = "The whole cluster")]
+    #[arg(long, conflicts_with = "part", help_heading = "The whole cluster")]
     pub(super) overwrite: bool,
     /// The other nodes still have their volumes: leave both as they are [default: remove those nodes, and restore their
     /// volumes on this server]
-    #[arg(long, conflicts_with = "namespace", help_heading = "The whole cluster")]
+    #[arg(long, conflicts_with = "part", help_heading = "The whole cluster")]
     pub(super) keep_nodes: bool,
+    /// Restore no volumes yet; once the new nodes have joined, --lost-volumes spreads the volumes over them
+    #[arg(long, conflicts_with = "part", help_heading = "The whole cluster")]
+    pub(super) volumes_later: bool,
     /// Restore only this namespace, into the running cluster
     #[arg(short, long, value_name = "NAME", value_parser = namespace_name, help_heading = "One namespace")]
-    namespace: Option<String>,
+    pub(super) namespace: Option<String>,
     /// Give the namespace another name
     #[arg(long = "as", requires = "namespace", value_name = "NAME", value_parser = namespace_name)]
-    #[arg(help_heading = "One namespace")]
-    pub(super) new_name: Option<String>,
-    /// Node for its volumes [default: their old node, or another if that is gone]
-    #[arg(long, requires = "namespace", value_name = "NODE", help_heading = "One namespace")]
-    pub(super) to: Option<String>,
+    #[arg(conflicts_with_all = ["claim", "lost_volumes"], help_heading = "One namespace")]
+    new_name: Option<String>,
+    /// Let the copy write to the hostPath and NFS volumes of the original [default: it gets an emptyDir for each]
+    #[arg(long, requires = "new_name", help_heading = "One namespace")]
+    pub(super) share_host_paths: bool,
     /// Leave the claims that exist as they are, and restore the others [default: refuse]
-    #[arg(long, requires = "namespace", help_heading = "One namespace")]
+    #[arg(long, requires = "namespace", conflicts_with_all = ["claim", "lost_volumes"], help_heading = "One namespace")]
     pub(super) skip_existing: bool,
+    /// Replace the files of this claim, given as NAME or NAMESPACE/NAME, which no pod may be using; may be repeated
+    #[arg(long, value_name = "CLAIM", help_heading = "Only volumes")]
+    claim: Vec<String>,
+    /// Restore the files of all claims whose node or directory is gone
+    #[arg(long, conflicts_with = "claim", help_heading = "Only volumes")]
+    lost_volumes: bool,
+    /// Node for the volumes of a namespace, or for lost ones [default: their old node, or another that suits their pods]
+    #[arg(long, requires = "part", value_name = "NODE", help_heading = "Only volumes")]
+    pub(super) to: Option<String>,
     #[command(flatten)]
     repository: RepositoryFlags,
 }
 
 pub(super) fn run(flags: &Flags, data_dir: &Path) -> Result<()> {
-    let cluster = match flags.namespace {
-        Some(_) => Some(Cluster::connect(data_dir)?),
-        None => isopod_backup::restored::require_stopped(data_dir).map(|()| None)?,
+    let only_volumes = flags.lost_volumes || !flags.claim.is_empty();
+    let cluster = match only_volumes || flags.namespace.is_some() {
+        true => Some(Cluster::connect(data_dir)?),
+        false if flags.dry_run => None,
+        false => isopod_backup::restored::require_stopped(data_dir).map(|()| None)?,
     };
     let repository = flags.repository.location(data_dir)?.open(Access::Read)?;
-    let (backups, own) = (repository.backups(), cluster.as_ref().map(cluster_id).transpose()?);
-    let backup = select(&backups, &flags.backup, flags.namespace.as_deref(), own.as_deref())?;
-    match cluster.zip(flags.namespace.as_ref()) {
-        Some((cluster, name)) => namespace::restore(&cluster, &repository, backup, name, flags, data_dir),
-        None => machine::restore(&repository, backup, flags, data_dir),
+    let (backups, own) = (repository.backups()?, cluster.as_ref().map(Cluster::id).transpose()?);
+    let claims: Vec<String> =
+        flags.claim.iter().map(|claim| crate::claim_label(claim, flags.namespace.as_deref())).collect();
+    let covers = |backup: &Backup| {
+        backup.scope.namespace.as_deref().is_none_or(|only| match &claims[..] {
+            [] => flags.namespace.as_deref() == Some(only),
+            claims => claims.iter().all(|claim| claim.split('/').next() == Some(only)),
+        })
+    };
+    let backup = flags.selection.find(&backups, &covers, own.as_deref())?;
+    match (&cluster, flags.namespace.as_deref()) {
+        (None, _) => machine::restore(&repository, backup, &backups, flags, data_dir),
+        (Some(cluster), Some(old)) if !only_volumes => {
+            let new = flags.new_name.as_deref().unwrap_or(old);
+            namespace::Restore { cluster, repository: &repository, backup, flags, old, new }.run()
+        }
+        (Some(cluster), _) => claims::restore(cluster, &repository, backup, &claims, flags),
     }
-}
-
-/// The backup of this name, or the newest that has the namespace or the whole cluster. `own` is the running cluster.
-fn select<'a>(
-    backups: &'a [Backup],
-    name: &str,
-    namespace: Option<&str>,
-    own: Option<&str>,
-) -> Result<&'a Backup> {
-    let covers =
-        |backup: &&Backup| backup.scope.namespace.is_none() || backup.scope.namespace.as_deref() == namespace;
-    if name != LATEST {
-        let backup = backups.iter().find(|backup| backup.name == name);
-        let backup = backup.with_context(|| format!("the repository has no backup {name:?}"))?;
-        let only = backup.scope.namespace.as_deref().unwrap_or_default();
-        ensure!(covers(&backup), "backup {name} has only the namespace {only}: pass --namespace {only}");
-        return Ok(backup);
-    }
-    let mut candidates: Vec<&Backup> = backups.iter().filter(covers).collect();
-    let is_own = |backup: &&Backup| Some(backup.scope.cluster.as_str()) == own;
-    if candidates.iter().any(is_own) {
-        candidates.retain(is_own);
-    }
-    let clusters: BTreeSet<&str> = candidates.iter().map(|backup| backup.scope.cluster.as_str()).collect();
-    ensure!(
-        clusters.len() < 2,
-        "the repository has backups of several clusters: name one from `isopod backup list`"
-    );
-    candidates.pop().with_context(|| {
-        format!("the repository has no backup of {}", namespace.unwrap_or("a whole cluster"))
-    })
 }
 
 impl Flags {
     /// Fails if the backup lacks one of these volumes, unless that is allowed.
     pub(super) fn require_volumes(&self, backup: &Backup, entries: &[&Entry]) -> Result<()> {
         let missing = entries.iter().filter(|entry| !entry.is_unused && entry.saved(backup).is_none());
+        let cause = if missing.clone().any(|entry| backup.damaged.contains(&entry.place())) {
+            "the repository is damaged, and "
+        } else {
+            ""
+        };
         let missing: Vec<String> = missing.map(|entry| entry.label()).collect();
         ensure!(
             missing.is_empty() || self.allow_partial,
-            "backup {} lacks {}: name a whole one from `isopod backup list`, or pass --allow-partial",
+            "{cause}backup {} lacks {}: name a whole one from `isopod backup list`, or pass --allow-partial",
             backup.name,
             list(&missing)
         );

@@ -4,27 +4,27 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use clap::{ArgGroup, Args};
+use isopod_api::keys::LOCAL_PROVISIONER;
 use isopod_cli::output::{format_error, list, size};
+use isopod_client::Api;
 use isopod_installation::process::pause;
 use isopod_local_volume::Move;
-use isopod_local_volume::messages::StateOptions;
+use isopod_local_volume::messages::{ReplaceOptions, StateOptions};
 use isopod_local_volume::moves::Phase;
-use isopod_rules::local_volumes::is_on;
-use isopod_rules::node_affinity::NodeAffinity;
 use isopod_rules::pod::phase;
-use isopod_rules::taints::untolerated;
-use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use kube::ResourceExt;
 use kube::api::PostParams;
-use kube::{Api, ResourceExt};
 
-use crate::backup::sanitize;
-use crate::cluster::{Cluster, Volume, groups, takes_volumes, while_alive};
+use crate::cluster::{Cluster, Volume, groups, while_alive};
+use crate::placement::Planner;
 use crate::progress::Progress;
-use crate::{namespace_name, now, wait};
+use crate::{namespace_name, now, objects, sanitize, wait, workloads};
 
 const POLL: Duration = Duration::from_millis(50);
 /// How long to wait for what follows the switch: the start of the pods, and the removal of the old copies.
 const AFTERMATH_MAX: Duration = Duration::from_secs(30);
+const OBJECTIONS_SHOWN: usize = 3;
 /// How long the API server may be away.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 
@@ -46,6 +46,9 @@ pub(super) struct Flags {
     /// Also move the volumes of pods that have no controller; this command then creates those pods again
     #[arg(long)]
     force: bool,
+    /// Move the volumes to --to even if the scheduler would not place their pods there now
+    #[arg(long, requires = "to")]
+    skip_scheduling_check: bool,
 }
 
 pub(super) fn run(cluster: &Cluster, flags: &Flags) -> Result<()> {
@@ -58,14 +61,11 @@ pub(super) fn run(cluster: &Cluster, flags: &Flags) -> Result<()> {
             name.as_deref().unwrap_or_default()
         );
     }
-    let claim = flags.claim.as_ref().map(|claim| match claim.contains('/') {
-        true => claim.clone(),
-        false => format!("{}/{claim}", flags.namespace.as_deref().unwrap_or("default")),
-    });
+    let claim = flags.claim.as_ref().map(|claim| crate::claim_label(claim, flags.namespace.as_deref()));
     let volumes = cluster.volumes(&nodes, flags.namespace.as_deref())?;
     let is_named =
         |volume: &Volume| Some(volume.label()) == claim || Some(&volume.node) == flags.from.as_ref();
-    let mut groups = groups(&volumes, &cluster.pods(&volumes)?);
+    let mut groups = groups(&volumes, &cluster.present_and_future_pods(&volumes)?);
     groups.retain(|group| group.iter().copied().any(is_named));
     if groups.is_empty() {
         claim.map_or(Ok(()), |claim| {
@@ -85,41 +85,79 @@ pub(super) fn run(cluster: &Cluster, flags: &Flags) -> Result<()> {
             Ok(()) => {}
         }
     }
+    flags.from.iter().try_for_each(|node| warn_of_snapshots(cluster, node))?;
     ensure!(failed == 0, "{failed} of {} moves failed", groups.len());
     Ok(())
 }
 
-/// Why the pods could not run on a node, as far as the node alone tells.
-fn objection(node: &Node, pods: &[Pod]) -> Option<String> {
-    let (name, taints) =
-        (node.name_any(), node.spec.as_ref().and_then(|spec| spec.taints.as_deref()).unwrap_or_default());
-    if !takes_volumes(node) {
-        return Some(format!("{name} is not a Ready, schedulable node"));
-    }
-    pods.iter().find_map(|pod| {
-        let (spec, pod) = (pod.spec.as_ref()?, pod.name_any());
-        if !NodeAffinity::new(spec).matches(&name, node.labels()) {
-            return Some(format!("the node selector or affinity of pod {pod} excludes {name}"));
+/// VolumeSnapshots are copies on their volume's node, and stay there.
+fn warn_of_snapshots(cluster: &Cluster, node: &str) -> Result<()> {
+    let contents = objects::get(&cluster.api, "/apis/snapshot.storage.k8s.io/v1/volumesnapshotcontents")?
+        .unwrap_or_default();
+    let (handle, mut names) = (format!("{node}/"), Vec::new());
+    for content in workloads::items(&contents["items"])
+        .iter()
+        .filter(|content| content["spec"]["driver"] == LOCAL_PROVISIONER)
+    {
+        if workloads::text(&content["status"]["snapshotHandle"]).starts_with(&handle) {
+            let [namespace, name] = ["namespace", "name"]
+                .map(|field| workloads::text(&content["spec"]["volumeSnapshotRef"][field]).escape_debug());
+            names.push(format!("{namespace}/{name}"));
         }
-        let taint = untolerated(
-            taints,
-            spec.tolerations.as_deref().unwrap_or_default(),
-            &["NoSchedule", "NoExecute"],
-        )?;
-        Some(format!("pod {pod} does not tolerate the taint {} of {name}", taint.key))
-    })
+    }
+    if !names.is_empty() {
+        eprintln!("warning: VolumeSnapshots stay on {node}, and are lost with it: {}", list(&names));
+    }
+    Ok(())
 }
 
-fn choose(cluster: &Cluster, from: &str, pods: &[Pod], named: Option<&str>) -> Result<String> {
-    let nodes = cluster.nodes()?;
-    if let Some(node) = nodes.iter().find(|node| node.metadata.name.as_deref() == named) {
-        return objection(node, pods).map_or_else(|| Ok(node.name_any()), |why| Err(anyhow!(why)));
+/// The node that suits the present and future pods of a group.
+fn choose(cluster: &Cluster, group: &[&Volume], flags: &Flags) -> Result<String> {
+    let (mut planner, namespace) =
+        (Planner::read(cluster)?, group[0].claim.as_ref().map(|(namespace, _)| namespace.as_str()));
+    let volumes = cluster.volumes(&cluster.nodes()?, namespace)?;
+    let mut pods = cluster.present_and_future_pods(&volumes)?;
+    // Replicas that are scaled down must still be able to run beside this one.
+    for other in
+        groups(&volumes, &pods).iter().filter(|other| other.iter().all(|volume| volume.name != group[0].name))
+    {
+        planner.assume(&other[0].node, other, &pods, false);
     }
-    let volumes = cluster.volumes(&nodes, None)?;
-    let suitable = nodes.iter().filter(|node| node.name_any() != from && objection(node, pods).is_none());
-    let emptiest =
-        suitable.min_by_key(|node| volumes.iter().filter(|volume| is_on(&volume.object, node)).count());
-    emptiest.map(Node::name_any).context("no other node suits its pods")
+    pods.retain(|pod| !flags.skip_scheduling_check && group.iter().any(|volume| volume.is_used_by(pod)));
+    pods.iter_mut().filter(|pod| pod.metadata.uid.is_none()).for_each(|pod| cluster.admit(pod));
+    if let Some(to) = &flags.to {
+        return planner.objection(to, group, &pods).map_or_else(|| Ok(to.clone()), |why| Err(anyhow!(why)));
+    }
+    let mut objections = Vec::new();
+    for node in planner.candidates("").into_iter().filter(|node| *node != group[0].node) {
+        match planner.objection(&node, group, &pods) {
+            Some(why) => objections.push(why),
+            None => return Ok(node),
+        }
+    }
+    objections.truncate(OBJECTIONS_SHOWN);
+    bail!(
+        "no other node suits its pods{}{}",
+        if objections.is_empty() { "" } else { ": " },
+        objections.join("; ")
+    )
+}
+
+/// A restore leaves the old directory of a volume on its former node.
+fn set_stale_copies_aside(cluster: &Cluster, group: &[&Volume], to: &str) -> Result<()> {
+    for volume in group {
+        let has = |node: &str| {
+            wait(crate::cluster::state(&cluster.node(node), &volume.name, None))
+                .is_ok_and(|state| state.exists)
+        };
+        if has(to) && has(&volume.node) {
+            let aside = wait(cluster.node(to).replace(&volume.name, &ReplaceOptions::default()))?;
+            aside.inspect(|path| {
+                println!("{}: {to} had an unused copy, which is now in {path}", volume.label())
+            });
+        }
+    }
+    Ok(())
 }
 
 fn relocate(cluster: &Cluster, group: &[&Volume], label: &str, flags: &Flags) -> Result<()> {
@@ -161,7 +199,8 @@ fn relocate(cluster: &Cluster, group: &[&Volume], label: &str, flags: &Flags) ->
             )
         }
         None => {
-            let to = choose(cluster, from, &pods, flags.to.as_deref())?;
+            let to = choose(cluster, group, flags)?;
+            set_stale_copies_aside(cluster, group, &to)?;
             let with = group[1..].iter().map(|volume| volume.name.clone()).collect();
             let mut volume = wait(api.get(&group[0].name))?;
             Move { from: from.clone(), to, with, ..Move::default() }.record(&mut volume);

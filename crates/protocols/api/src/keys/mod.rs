@@ -77,6 +77,9 @@ keys! {
     /// With `true`, backends also get headers with underscores or dots in their names.
     ENABLE_UNDERSCORES_IN_HEADERS: &str = "isopod.io/enable-underscores-in-headers",
         Annotation on "Ingress" by "you";
+    /// With `true`, backups leave out the files of the claim's volume, and a restore gives the claim an empty one.
+    EXCLUDE_FROM_BACKUP: &str = "isopod.io/exclude-from-backup",
+        Annotation on "PersistentVolumeClaim" by "you";
     /// `true` on a node that runs with `--force-overlay`. Other nodes then use the overlay network to reach its pods.
     FORCE_OVERLAY: &str = "isopod.io/force-overlay",
         Annotation on "Node" by "the node";

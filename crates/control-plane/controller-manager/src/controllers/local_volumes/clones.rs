@@ -11,7 +11,7 @@ use isopod_api::json;
 use isopod_api::keys::COPYING_FINALIZER;
 use isopod_api::quantity::Quantity;
 use isopod_backoff::Exponential;
-use isopod_client::{ObjectKey, Store, WorkQueue};
+use isopod_client::{Api, ObjectKey, Store, WorkQueue};
 use isopod_controller_manager_core::local_volumes::{
     DataSource, creates_volume, is_asked, provision, volume_name,
 };
@@ -24,7 +24,6 @@ use isopod_rules::local_volumes::is_built_in;
 use isopod_rules::volumes::SELECTED_NODE;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 
 use super::transfer::{Cooldowns, Directory, Failure, Transfer, node_of, while_ready};

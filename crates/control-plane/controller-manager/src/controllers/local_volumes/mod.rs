@@ -22,7 +22,7 @@ use isopod_controller_manager_core::meta::{Meta, reference};
 use isopod_controller_manager_core::plan::{Event, Plan, Resource, Target};
 use isopod_local_volume::{Client, Move};
 use isopod_rules::classes::class_of;
-use isopod_rules::local_volumes::{is_built_in, is_on};
+use isopod_rules::local_volumes::{is_built_in, node_of};
 use isopod_rules::node::is_fake;
 use isopod_rules::volumes::SELECTED_NODE;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
@@ -111,10 +111,9 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         let Some(volume) = cached.clone().or_else(|| unprotected.lock().get(&key).cloned()) else {
             return async { SyncResult::default() }.boxed();
         };
-        let is_its_node = |node: &Arc<Node>| is_on(&volume, node);
         // A move has two copies, and removes one of them first.
         let is_due = reclaim::is_due(&volume) && Move::active(&volume).is_none();
-        let node = is_due.then(|| nodes.list().into_iter().find(is_its_node));
+        let node = is_due.then(|| node_of(&volume, nodes.list()));
         async move {
             let finished = match node {
                 Some(node) => delete(&volume, node.as_deref(), &executor).await,

@@ -16,7 +16,7 @@ use futures::future::try_join;
 use isopod_api::json;
 use isopod_backoff::Exponential;
 use isopod_client::api_error::{has_code, is_conflict};
-use isopod_client::{Change, Clock, ObjectKey, Store};
+use isopod_client::{Api, Change, Clock, ObjectKey, Store};
 use isopod_controller_manager_core::meta::{Meta, reference};
 use isopod_controller_manager_core::plan::{Event, Plan};
 use isopod_local_volume::messages::{StateOptions, Writers};
@@ -26,7 +26,6 @@ use isopod_rules::local_volumes::{VolumeRoot, is_built_in, is_on};
 use isopod_rules::pod::is_terminal;
 use isopod_rules::volumes::claim_name;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
-use kube::Api;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions};
 
 use super::ACCOUNT;
@@ -172,7 +171,11 @@ impl Mover<'_> {
             let why = if !is_built_in(&volume) || !is_there || !self.node(&found.from).has(name).await? {
                 format!("node {} does not have volume {name}", found.from)
             } else if self.node(&found.to).has(name).await? {
-                format!("node {} already has a directory for volume {name}", found.to)
+                format!(
+                    "node {} already has {}/{name}: move it away",
+                    found.to,
+                    self.root(&found.to)?.directory
+                )
             } else if name != self.name
                 && Move::active(&volume).is_some_and(|own| own.phase != Phase::Requested)
             {

@@ -12,7 +12,7 @@ use isopod_client::Store;
 use isopod_controller_manager_core::meta::Meta;
 use isopod_local_volume::Client;
 use isopod_local_volume::messages::{ReadOptions, ReceiveOptions, Writers};
-use isopod_rules::local_volumes::is_on;
+use isopod_rules::local_volumes;
 use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume};
 use parking_lot::Mutex;
@@ -94,7 +94,7 @@ impl Transfer {
 
 /// The name of the node that has a volume.
 pub(super) fn node_of(nodes: &Store<Node>, volume: &PersistentVolume) -> Result<String, Failure> {
-    let node = nodes.list().into_iter().find(|node| is_on(volume, node));
+    let node = local_volumes::node_of(volume, nodes.list());
     let node = node.ok_or_else(|| Failure(format!("the node of volume {} does not exist", volume.name())))?;
     Ok(node.name().to_owned())
 }

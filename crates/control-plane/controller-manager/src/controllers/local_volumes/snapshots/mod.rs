@@ -14,16 +14,17 @@ use isopod_api::keys::LOCAL_PROVISIONER;
 use isopod_api::quantity::{Format, Quantity};
 use isopod_backoff::Exponential;
 use isopod_client::api_error::has_code;
-use isopod_client::{Change, Clock, Informers, ObjectKey, Scope, Store};
+use isopod_client::{Api, Change, Clock, Informers, ObjectKey, Scope, Store};
 use isopod_controller_manager_core::local_volumes::SNAPSHOT_GROUP;
 use isopod_local_volume::Client;
 use isopod_local_volume::messages::CopyOptions;
 use isopod_local_volume::moves::capacity_bytes;
 use isopod_rules::local_volumes::is_built_in;
 use jiff::Timestamp;
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind};
-use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::ACCOUNT;
@@ -104,6 +105,18 @@ fn control_loop(context: &Context) -> Running {
                 || content.is_deleted()
             {
                 queue.add(change.key());
+            }
+        }
+    });
+    let all_contents = contents.store();
+    control.on(&context.informers.get::<Node>(), move |queue, change| {
+        if !matches!(change, Change::Updated { .. }) {
+            let handle = format!("{}/", change.object().name_any());
+            let is_there = |content: &Content| {
+                content.status.snapshot_handle.as_ref().is_some_and(|own| own.starts_with(&handle))
+            };
+            for content in all_contents.list().into_iter().map(Content::of).filter(is_there) {
+                queue.add(ObjectKey::new("", &content.object.name_any()));
             }
         }
     });
@@ -340,6 +353,9 @@ impl Snapshots {
         if !content.is_deleted() {
             self.set_finalizer(&content.object, true).await?;
         }
+        if content.status.creation_time.is_some() {
+            return self.follow_node(content).await;
+        }
         if content.status.ready_to_use {
             return Ok(());
         }
@@ -367,6 +383,22 @@ impl Snapshots {
             creation_time: begun.as_nanosecond().try_into().ok(),
             restore_size: volume.and_then(|volume| capacity_bytes(&volume)?.try_into().ok()),
             error: None,
+        };
+        self.patch(CONTENT, &content.object, json!({"status": status})).await
+    }
+
+    /// A copy that was made is ready to use while its node exists. It is never made again, as of another time.
+    async fn follow_node(&self, content: &Content) -> Result<(), Failure> {
+        let copy = location(&self.api, content)?;
+        let status = match (self.volumes.nodes.find("", copy.node.node()), content.status.ready_to_use) {
+            (None, true) => {
+                let message = format!("node {}, which has the snapshot, is deleted", copy.node.node());
+                json!({"readyToUse": false, "error": SnapshotError { message, time: Some(format!("{:.0}", self.clock.now())) }})
+            }
+            (Some(_), false) if copy.node.has(&copy.name).await? => {
+                json!({"readyToUse": true, "error": null})
+            }
+            _ => return Ok(()),
         };
         self.patch(CONTENT, &content.object, json!({"status": status})).await
     }

@@ -4,10 +4,11 @@
 
 use std::collections::HashSet;
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Write};
+use std::io::{BufRead, BufWriter, Write};
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use isopod_api::names::url_segment;
 use isopod_cli::output::format_error;
 use isopod_client::api_error::has_code;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{APIResource, APIResourceList};
@@ -15,31 +16,28 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::wait;
+use crate::workloads::text;
 
 /// Objects in one response.
 const PAGE: usize = 500;
 
 /// A line of the file.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Line {
+pub(crate) struct Line {
     /// The plural of its resource.
-    pub(super) resource: String,
-    pub(super) object: Value,
-}
-
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+    pub(crate) resource: String,
+    pub(crate) object: Value,
 }
 
 /// The path of a resource in one namespace, or in all.
-pub(super) fn collection(api_version: &str, namespace: Option<&str>, resource: &str) -> String {
+pub(crate) fn collection(api_version: &str, namespace: Option<&str>, resource: &str) -> String {
     let root = if api_version.contains('/') { "apis" } else { "api" };
-    let namespace = namespace.map(|name| format!("namespaces/{name}/")).unwrap_or_default();
+    let namespace = namespace.map(|name| format!("namespaces/{}/", url_segment(name))).unwrap_or_default();
     format!("/{root}/{api_version}/{namespace}{resource}")
 }
 
 /// Sends a request with a body of this media type, unless that is null.
-pub(super) fn request(
+pub(crate) fn request(
     api: &kube::Client,
     method: &str,
     path: &str,
@@ -52,7 +50,7 @@ pub(super) fn request(
 }
 
 /// The object at a path, unless there is none.
-pub(super) fn get(api: &kube::Client, path: &str) -> Result<Option<Value>> {
+pub(crate) fn get(api: &kube::Client, path: &str) -> Result<Option<Value>> {
     match request(api, "GET", path, &Value::Null) {
         Err(error) if has_code(&error, 404) => Ok(None),
         found => Ok(Some(found.with_context(|| format!("failed to get {path}"))?)),
@@ -61,7 +59,7 @@ pub(super) fn get(api: &kube::Client, path: &str) -> Result<Option<Value>> {
 
 /// Returns the custom resources that could not be listed, as when a conversion webhook is down. They do not fail a backup
 /// of the whole cluster, whose snapshot has them.
-pub(super) fn write(api: &kube::Client, namespace: Option<&str>, path: &Path) -> Result<Vec<String>> {
+pub(crate) fn write(api: &kube::Client, namespace: Option<&str>, path: &Path) -> Result<Vec<String>> {
     let mut unlisted = Vec::new();
     let mut file = BufWriter::new(File::create(path)?);
     let mut add = |resource: &str, object: Value| -> Result<()> {
@@ -136,8 +134,16 @@ fn resources(api: &kube::Client) -> Result<Vec<(String, APIResource)>> {
     Ok(found)
 }
 
+/// The API groups and kinds of those resources.
+pub(crate) fn namespaced_kinds(api: &kube::Client) -> Result<HashSet<(String, String)>> {
+    let kind = |(version, resource): (String, APIResource)| {
+        (version.rsplit_once('/').unwrap_or_default().0.to_owned(), resource.kind)
+    };
+    Ok(resources(api)?.into_iter().map(kind).collect())
+}
+
 /// `path` ends in `?` or `&`.
-fn list(
+pub(crate) fn list(
     api: &kube::Client,
     path: &str,
     (api_version, kind): (&str, &str),
@@ -149,7 +155,6 @@ fn list(
         let mut page = page.with_context(|| format!("failed to list {kind} objects"))?;
         for mut object in page["items"].as_array_mut().map(std::mem::take).unwrap_or_default() {
             (object["apiVersion"], object["kind"]) = (api_version.into(), kind.into());
-            object["metadata"].as_object_mut().map(|metadata| metadata.remove("managedFields"));
             each(object)?;
         }
         token =
@@ -161,9 +166,9 @@ fn list(
 }
 
 /// The Namespace of this name, if the file has it, and its objects.
-pub(super) fn read(path: &Path, namespace: &str) -> Result<(Option<Value>, Vec<Line>)> {
+pub(crate) fn read(file: &[u8], namespace: &str) -> Result<(Option<Value>, Vec<Line>)> {
     let (mut own, mut lines) = (None, Vec::new());
-    for line in BufReader::new(File::open(path)?).lines() {
+    for line in file.lines() {
         let line: Line = serde_json::from_str(&line?)?;
         let metadata = &line.object["metadata"];
         if metadata["namespace"] == namespace {

@@ -1,0 +1,169 @@
+//! Keeps the copy of a namespace from acting on its original. Pure.
+
+use std::collections::HashSet;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use super::helm;
+use crate::objects::Line;
+use crate::sanitize::{kind, remove};
+use crate::workloads::{items, items_mut, text};
+
+const HELM_NAMESPACE: &str = "meta.helm.sh/release-namespace";
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// The groups of the objects that install others, in the namespace that their source names.
+const INSTALLERS: [&str; 4] =
+    ["kustomize.toolkit.fluxcd.io", "helm.toolkit.fluxcd.io", "helm.cattle.io", "kappctrl.k14s.io"];
+/// Paths of a node that hold no application's data.
+const SYSTEM_PATHS: [&str; 9] =
+    ["/dev", "/etc", "/lib", "/proc", "/run", "/sys", "/usr", "/var/run", "/var/lib/kubelet"];
+
+pub(super) struct Isolation<'a> {
+    pub(super) old: &'a str,
+    pub(super) new: &'a str,
+    /// The API groups and kinds that have namespaces.
+    pub(super) namespaced: HashSet<(String, String)>,
+    pub(super) shares_host_paths: bool,
+}
+
+impl Isolation<'_> {
+    /// Changes the object for the copy, and returns the warnings about it. The error says why it is left out.
+    pub(super) fn apply(&self, line: &Line, object: &mut Value) -> Result<Vec<String>, String> {
+        let (group, resource) = kind(line);
+        if INSTALLERS.contains(&group)
+            || matches!((group, resource), ("argoproj.io", "applications" | "applicationsets"))
+        {
+            return Err("it would manage the original's objects".to_owned());
+        }
+        let mut warnings = Vec::new();
+        self.rehome(object);
+        if group.is_empty()
+            && object["metadata"]["labels"]["owner"] == "helm"
+            && object["data"]["release"].is_string()
+        {
+            let dropped = helm::copy_release(object, resource == "secrets", self)
+                .map_err(|why| format!("Helm's record cannot be read: {why}"))?;
+            if !dropped.is_empty() && object["metadata"]["labels"]["status"] == "deployed" {
+                warnings.push(format!("its Helm release leaves {} to the original", dropped.join(", ")));
+            }
+            return Ok(warnings);
+        }
+        if (group, resource) == ("", "services") {
+            remove(object, "/spec", &["healthCheckNodePort", "externalIPs", "loadBalancerIP"]);
+            items_mut(object, "/spec/ports").for_each(|port| remove(port, "", &["nodePort"]));
+        }
+        if !self.shares_host_paths {
+            let mut replaced = Vec::new();
+            replace_shared_volumes(object, &mut replaced);
+            warnings.extend(replaced.iter().map(|volume| {
+                format!("its volume {volume} is an emptyDir, since the original writes to that path")
+            }));
+        }
+        let decoded = object["data"]
+            .as_object()
+            .filter(|_| resource == "secrets")
+            .into_iter()
+            .flatten()
+            .filter_map(|(_, value)| STANDARD.decode(text(value)).ok());
+        let mut texts = decoded
+            .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+            .chain([object["spec"].to_string(), object["data"].to_string()]);
+        let suffix = format!(".{}.svc", self.old);
+        warnings.extend(
+            texts
+                .any(|text| text.contains(&suffix))
+                .then(|| format!("it names a Service of the original (*{suffix})")),
+        );
+        Ok(warnings)
+    }
+
+    /// Replaces the original's namespace wherever it says to whom an object belongs.
+    pub(super) fn rehome(&self, object: &mut Value) {
+        let rename = |value: Option<&mut Value>| {
+            value.filter(|name| **name == self.old).into_iter().for_each(|name| *name = json!(self.new))
+        };
+        rename(object.pointer_mut("/metadata/namespace"));
+        if object["kind"] == "RoleBinding" {
+            items_mut(object, "/subjects").for_each(|subject| rename(subject.get_mut("namespace")));
+        }
+        let Some(annotations) = object.pointer_mut("/metadata/annotations") else { return };
+        rename(annotations.get_mut(HELM_NAMESPACE));
+        if let Ok(mut applied) = serde_json::from_str::<Value>(text(&annotations[LAST_APPLIED])) {
+            self.rehome(&mut applied);
+            annotations[LAST_APPLIED] = format!("{applied}\n").into();
+        }
+    }
+}
+
+/// Gives each pod spec in a value an `emptyDir` for the `hostPath` and NFS volumes that it may write to.
+fn replace_shared_volumes(value: &mut Value, replaced: &mut Vec<String>) {
+    if !value["containers"].is_array() {
+        match value {
+            Value::Object(fields) => {
+                fields.values_mut().for_each(|field| replace_shared_volumes(field, replaced))
+            }
+            Value::Array(all) => all.iter_mut().for_each(|item| replace_shared_volumes(item, replaced)),
+            _ => {}
+        }
+        return;
+    }
+    let containers = items(&value["containers"]).iter().chain(items(&value["initContainers"]));
+    let mounts = containers
+        .flat_map(|container| items(&container["volumeMounts"]))
+        .filter(|mount| mount["readOnly"] != true);
+    let written: Vec<Value> = mounts.map(|mount| mount["name"].clone()).collect();
+    for volume in items_mut(value, "/volumes").filter(|volume| written.contains(&volume["name"])) {
+        let is_data =
+            |path: &str| !SYSTEM_PATHS.iter().any(|system| std::path::Path::new(path).starts_with(system));
+        if volume["hostPath"]["path"].as_str().is_some_and(is_data)
+            || volume["nfs"].is_object() && volume["nfs"]["readOnly"] != true
+        {
+            replaced.push(text(&volume["name"]).to_owned());
+            *volume = json!({"name": volume["name"], "emptyDir": {}});
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    pub(in crate::backup) fn isolation() -> Isolation<'static> {
+        let namespaced = HashSet::from([(String::new(), "ConfigMap".to_owned())]);
+        Isolation { old: "shop", new: "copy", namespaced, shares_host_paths: false }
+    }
+
+    fn apply(resource: &str, mut object: Value) -> Result<(Value, usize), String> {
+        let warnings = isolation()
+            .apply(&Line { resource: resource.to_owned(), object: object.clone() }, &mut object)?;
+        Ok((object, warnings.len()))
+    }
+
+    #[test]
+    fn a_copy_shares_no_port_identity_or_writable_path_with_its_original() {
+        let service = json!({"apiVersion": "v1", "spec": {"externalIPs": ["192.0.2.9"], "ports": [{"nodePort": 30080}]}});
+        assert_eq!(apply("services", service).unwrap().0["spec"], json!({"ports": [{}]}));
+        let binding =
+            json!({"kind": "RoleBinding", "subjects": [{"namespace": "shop"}, {"namespace": "other"}]});
+        assert_eq!(
+            apply("rolebindings", binding).unwrap().0["subjects"],
+            json!([{"namespace": "copy"}, {"namespace": "other"}])
+        );
+        let volumes = [("data", "/srv/db"), ("read", "/srv/db"), ("time", "/etc/localtime")]
+            .map(|(name, path)| json!({"name": name, "hostPath": {"path": path}}));
+        let mounts = json!([{"name": "data"}, {"name": "read", "readOnly": true}, {"name": "time"}]);
+        let spec =
+            json!({"containers": [{"volumeMounts": mounts, "args": ["db.shop.svc"]}], "volumes": volumes});
+        let (copy, warnings) =
+            apply("deployments", json!({"apiVersion": "apps/v1", "spec": {"template": {"spec": spec}}}))
+                .unwrap();
+        assert_eq!(
+            copy["spec"]["template"]["spec"]["volumes"],
+            json!([{"name": "data", "emptyDir": {}}, volumes[1], volumes[2]])
+        );
+        assert_eq!(warnings, 2);
+        assert!(apply("applications", json!({"apiVersion": "argoproj.io/v1alpha1"})).is_err());
+    }
+}

@@ -1,0 +1,270 @@
+//! Creates the objects of a namespace again, and gives them back their owners and field managers.
+//!
+//! A create makes its sender the manager of all fields, so the saved managers are patched in afterwards. Until then an
+//! object has the manager [`MANAGER`], by which an interrupted restore knows what it has yet to finish.
+
+use std::collections::{BTreeMap, HashMap};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, bail};
+use isopod_api::names::url_segment;
+use isopod_cli::output::format_error;
+use isopod_client::api_error::has_code;
+use isopod_installation::process::pause;
+use serde_json::{Value, json};
+
+use crate::objects::{Line, collection, get, request};
+use crate::sanitize::{self, Rank};
+use crate::workloads::{items, items_mut, text};
+
+const MANAGER: &str = "isopod-restore";
+/// How long a controller may take to see a new object.
+const CONTROLLER_TIME_MAX: Duration = Duration::from_secs(30);
+const POLL: Duration = Duration::from_millis(50);
+/// A controller that has read the old status writes it back within this time.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
+
+/// An object of the backup, and what is created for it.
+pub(super) struct Prepared<'a> {
+    pub(super) line: &'a Line,
+    pub(super) object: Value,
+}
+
+impl Prepared<'_> {
+    fn name(&self) -> &str {
+        text(&self.object["metadata"]["name"])
+    }
+
+    pub(super) fn label(&self) -> String {
+        format!("{} {}", text(&self.object["kind"]), self.name().escape_debug())
+    }
+
+    fn collection(&self) -> String {
+        collection(
+            text(&self.object["apiVersion"]),
+            self.object["metadata"]["namespace"].as_str(),
+            &self.line.resource,
+        )
+    }
+
+    pub(super) fn path(&self) -> String {
+        format!("{}/{}", self.collection(), url_segment(self.name()))
+    }
+}
+
+pub(super) struct Recreation<'a> {
+    pub(super) api: &'a kube::Client,
+    /// Whether the restore has created the namespace.
+    pub(super) is_new: bool,
+    /// The new volume of each claim; `None` for one that had no files.
+    pub(super) volumes: &'a BTreeMap<String, Option<String>>,
+}
+
+#[derive(Default)]
+pub(super) struct Tally {
+    pub(super) created: usize,
+    pub(super) kept: usize,
+    pub(super) refused: usize,
+}
+
+/// Creates an object, whose [managers](set_managers) are yet to be set.
+pub(super) fn create(api: &kube::Client, collection: &str, object: &Value) -> Result<Value, kube::Error> {
+    request(api, "POST", &format!("{collection}?fieldManager={MANAGER}"), object)
+}
+
+fn patch(api: &kube::Client, path: &str, patch: &Value) -> Result<()> {
+    match request(api, "PATCH", &format!("{path}?fieldManager={MANAGER}"), patch) {
+        Err(error) if !has_code(&error, 404) => Err(error).context(format!("failed to patch {path}")),
+        _ => Ok(()),
+    }
+}
+
+/// Gives an object the field managers of the saved one, if that has any. `uids` has the new UIDs of its owners.
+pub(super) fn set_managers(
+    api: &kube::Client,
+    path: &str,
+    saved: &Value,
+    uids: &HashMap<&str, Value>,
+) -> Result<()> {
+    let managers = &saved["metadata"]["managedFields"];
+    if items(managers).is_empty() {
+        return Ok(());
+    }
+    let owners = items(&saved["metadata"]["ownerReferences"])
+        .iter()
+        .filter_map(|owner| uids.get_key_value(text(&owner["uid"])));
+    let managers = owners.fold(managers.to_string(), |managers, (old, new)| managers.replace(old, text(new)));
+    patch(api, path, &json!({"metadata": {"managedFields": serde_json::from_str::<Value>(&managers)?}}))
+}
+
+impl Recreation<'_> {
+    /// `all` is in the order of [`sanitize::rank`].
+    pub(super) fn run(&self, all: &mut [Prepared<'_>]) -> Result<Tally> {
+        let (mut tally, mut uids, mut unfinished) = (Tally::default(), HashMap::new(), Vec::new());
+        for prepared in all.iter_mut() {
+            if let Some(volume) = self.volume_of(prepared) {
+                prepared.object["spec"]["volumeName"] = json!(volume);
+            }
+        }
+        let mut quotas: Vec<&Prepared<'_>> = Vec::new();
+        for prepared in &*all {
+            if sanitize::rank(prepared.line) > Rank::Limits {
+                quotas.drain(..).try_for_each(|quota| self.await_usage(quota))?;
+            }
+            let (object, is_created) = match self.ensure(prepared)? {
+                Ok(ensured) => ensured,
+                // Its controller would create it with an empty volume.
+                Err(error) if self.volume_of(prepared).is_some() => {
+                    return Err(error).context(format!("failed to create {}", prepared.label()));
+                }
+                Err(error) => {
+                    eprintln!("failed to create {}: {}", prepared.label(), format_error(&error.into()));
+                    tally.refused += 1;
+                    continue;
+                }
+            };
+            uids.insert(text(&prepared.line.object["metadata"]["uid"]), object["metadata"]["uid"].clone());
+            *if is_created { &mut tally.created } else { &mut tally.kept } += 1;
+            let has_managers = !items(&prepared.line.object["metadata"]["managedFields"]).is_empty();
+            if is_created
+                || has_managers
+                    && items(&object["metadata"]["managedFields"])
+                        .iter()
+                        .any(|entry| entry["manager"] == MANAGER)
+            {
+                unfinished.push(prepared);
+                quotas.extend((sanitize::kind(prepared.line) == ("", "resourcequotas")).then_some(prepared));
+            }
+        }
+        for prepared in unfinished {
+            self.finish(prepared, &uids)?;
+        }
+        Ok(tally)
+    }
+
+    fn volume_of(&self, prepared: &Prepared<'_>) -> Option<Option<String>> {
+        self.volumes.get(prepared.name()).filter(|_| sanitize::is_claim(prepared.line)).cloned()
+    }
+
+    /// The object and whether it was created, or the API server's refusal.
+    fn ensure(&self, prepared: &Prepared<'_>) -> Result<Result<(Value, bool), kube::Error>> {
+        let (api, object, kind, name) =
+            (self.api, &prepared.object, sanitize::kind(prepared.line), prepared.name());
+        let found = match get(api, &prepared.path())? {
+            Some(found) => found,
+            None => match self.create(prepared) {
+                // A controller was quicker.
+                Err(error) if has_code(&error, 409) => match get(api, &prepared.path())? {
+                    Some(found) => found,
+                    None => return Ok(Err(error)),
+                },
+                created => return Ok(created.map(|object| (object, true))),
+            },
+        };
+        if self.is_new && kind == ("", "serviceaccounts") {
+            return Ok(request(api, "PATCH", &prepared.path(), object).map(|object| (object, true)));
+        }
+        if let Some(Some(volume)) =
+            self.volume_of(prepared).filter(|_| found["spec"]["volumeName"] != object["spec"]["volumeName"])
+        {
+            bail!("claim {name} was created meanwhile, and may not have the restored volume {volume}");
+        }
+        Ok(Ok((found, false)))
+    }
+
+    fn create(&self, prepared: &Prepared<'_>) -> Result<Value, kube::Error> {
+        let (collection, object) = (prepared.collection(), &prepared.object);
+        match create(self.api, &collection, object) {
+            Err(kube::Error::Api(status))
+                if status.code == 422 && status.message.contains("port is already allocated") =>
+            {
+                eprintln!(
+                    "warning: {} gets new node ports, since another Service has taken one of its own",
+                    prepared.label()
+                );
+                let mut object = object.clone();
+                sanitize::remove(&mut object, "/spec", &["healthCheckNodePort"]);
+                items_mut(&mut object, "/spec/ports")
+                    .for_each(|port| sanitize::remove(port, "", &["nodePort"]));
+                create(self.api, &collection, &object)
+            }
+            Ok(created)
+                if sanitize::is_claim(prepared.line)
+                    && self.volume_of(prepared).is_none()
+                    && object["spec"]["volumeName"].is_string() =>
+            {
+                eprintln!(
+                    "warning: the backup has no files of claim {}, which waits for its old volume",
+                    prepared.name()
+                );
+                Ok(created)
+            }
+            created => created,
+        }
+    }
+
+    /// A quota limits nothing until its controller has counted the usage.
+    fn await_usage(&self, quota: &Prepared<'_>) -> Result<()> {
+        let (begun, has_limits) =
+            (Instant::now(), quota.object["spec"]["hard"].as_object().is_some_and(|hard| !hard.is_empty()));
+        while has_limits
+            && get(self.api, &quota.path())?.is_some_and(|found| found["status"]["hard"].is_null())
+        {
+            if begun.elapsed() > CONTROLLER_TIME_MAX {
+                eprintln!(
+                    "warning: {} is not in force yet: is the controller manager running?",
+                    quota.label()
+                );
+                break;
+            }
+            pause(POLL);
+        }
+        Ok(())
+    }
+
+    fn finish(&self, prepared: &Prepared<'_>, uids: &HashMap<&str, Value>) -> Result<()> {
+        let (path, saved) = (prepared.path(), &prepared.line.object);
+        let renewed = |owner: &Value| {
+            let mut owner = owner.clone();
+            owner["uid"] = uids.get(text(&owner["uid"]))?.clone();
+            Some(owner)
+        };
+        let owners: Vec<Value> =
+            items(&saved["metadata"]["ownerReferences"]).iter().filter_map(renewed).collect();
+        if !owners.is_empty() {
+            patch(self.api, &path, &json!({"metadata": {"ownerReferences": owners}}))?;
+        }
+        let current = &saved["status"]["currentRevision"];
+        if sanitize::kind(prepared.line) == ("apps", "statefulsets")
+            && current.is_string()
+            && *current != saved["status"]["updateRevision"]
+        {
+            self.set_current_revision(&path, current)?;
+        }
+        set_managers(self.api, &path, saved, uids)
+    }
+
+    /// Only its status says which revision a StatefulSet gives the pods below its partition.
+    fn set_current_revision(&self, path: &str, revision: &Value) -> Result<()> {
+        let (begun, mut patched) = (Instant::now(), Instant::now());
+        while let Some(set) = get(self.api, path)?.filter(|_| begun.elapsed() < CONTROLLER_TIME_MAX) {
+            let status = &set["status"];
+            // The controller has finished the update.
+            if status["updatedReplicas"].is_number() && status["updatedReplicas"] == set["spec"]["replicas"] {
+                break;
+            }
+            if status["currentRevision"] != *revision {
+                patch(
+                    self.api,
+                    &format!("{path}/status"),
+                    &json!({"status": {"currentRevision": revision}}),
+                )?;
+                patched = Instant::now();
+            } else if status["observedGeneration"].is_number() && patched.elapsed() > SETTLE_TIME {
+                break;
+            }
+            pause(POLL);
+        }
+        Ok(())
+    }
+}

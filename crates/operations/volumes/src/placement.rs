@@ -1,0 +1,265 @@
+//! Asks the scheduler's filters whether the pods of volumes could run on a node. Pure, once the cluster is read.
+//!
+//! It uses the default profile, and leaves preemption and devices aside.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+
+use anyhow::{Context, Result, bail};
+use isopod_cli::output::size;
+use isopod_rules::local_volumes::is_on;
+use isopod_rules::pod::is_terminal;
+use isopod_scheduler_core::plugins::{ProfileOptions, profile};
+use isopod_scheduler_core::schedule::Checks;
+use isopod_scheduler_core::{Cache, PodInfo, Profile};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
+
+use crate::cluster::{self, Cluster, Volume, takes_volumes};
+use crate::wait;
+
+pub(crate) struct Planner {
+    cache: Cache,
+    profile: Profile,
+    /// With the number of their volumes.
+    nodes: Vec<(Node, usize)>,
+    /// The claims that have a volume.
+    bound: HashSet<(String, String)>,
+    /// The free space of the nodes that were asked, less what is planned for them.
+    available: BTreeMap<String, Option<u64>>,
+}
+
+impl Planner {
+    pub(crate) fn read(cluster: &Cluster) -> Result<Self> {
+        let mut planner = Self::new(cluster.nodes()?, cluster.all()?, cluster.all()?, cluster.all()?)?;
+        cluster.all::<Namespace>()?.iter().for_each(|namespace| planner.cache.set_namespace(namespace));
+        Ok(planner)
+    }
+
+    fn new(
+        nodes: Vec<Node>,
+        pods: Vec<Pod>,
+        claims: Vec<PersistentVolumeClaim>,
+        volumes: Vec<PersistentVolume>,
+    ) -> Result<Self> {
+        let (mut cache, mut bound) = (Cache::new(), HashSet::new());
+        nodes.iter().for_each(|node| cache.set_node(node));
+        let counted = |node: Node| (volumes.iter().filter(|volume| is_on(volume, &node)).count(), node);
+        let nodes = nodes.into_iter().map(counted).map(|(count, node)| (node, count)).collect();
+        volumes.into_iter().for_each(|volume| cache.storage.set_volume(Arc::new(volume)));
+        for claim in claims {
+            if claim.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Bound") {
+                bound.insert((claim.namespace().unwrap_or_default(), claim.name_any()));
+                cache.storage.set_claim(Arc::new(claim));
+            }
+        }
+        for pod in pods.into_iter().filter(|pod| !is_terminal(pod)) {
+            if let Some(node) = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()) {
+                cache.set_pod(&node, Arc::new(PodInfo::new(Arc::new(pod))));
+            }
+        }
+        Ok(Self {
+            cache,
+            profile: profile(&ProfileOptions::default())?,
+            nodes,
+            bound,
+            available: BTreeMap::new(),
+        })
+    }
+
+    /// A pod as it would be created again, without the claims that will be wherever it is placed.
+    fn unplaced(&self, pod: &Pod, group: &[&Volume]) -> Arc<PodInfo> {
+        let (mut pod, namespace, is_live) =
+            (pod.clone(), pod.namespace().unwrap_or_default(), pod.metadata.uid.is_some());
+        pod.metadata.uid = pod.uid().or_else(|| Some(format!("{namespace}/{}", pod.name_any())));
+        (pod.status, pod.metadata.deletion_timestamp) = (None, None);
+        let spec = pod.spec.get_or_insert_default();
+        spec.resource_claims = None;
+        spec.node_name.take_if(|_| is_live);
+        spec.volumes.get_or_insert_default().retain(|volume| {
+            let claim = volume
+                .persistent_volume_claim
+                .as_ref()
+                .map(|claim| (namespace.clone(), claim.claim_name.clone()));
+            claim.is_some_and(|claim| {
+                self.bound.contains(&claim) && group.iter().all(|own| own.claim.as_ref() != Some(&claim))
+            })
+        });
+        Arc::new(PodInfo::new(Arc::new(pod)))
+    }
+
+    /// Why the pods of a group of volumes could not run on a node. Those with a UID exist, and must fit together; of the
+    /// others, each must fit alone.
+    pub(crate) fn objection(&mut self, node: &str, group: &[&Volume], pods: &[Pod]) -> Option<String> {
+        if !self.nodes.iter().any(|(found, _)| found.name_any() == node && takes_volumes(found)) {
+            return Some(format!("{node} is not a Ready, schedulable node"));
+        }
+        let mut own: Vec<(bool, Arc<PodInfo>)> = (pods.iter())
+            .filter(|pod| group.iter().any(|volume| volume.is_used_by(pod)))
+            .map(|pod| (pod.metadata.uid.is_some(), self.unplaced(pod, group)))
+            .collect();
+        own.sort_by_key(|(is_live, _)| *is_live);
+        let placed: Vec<_> = (own.iter())
+            .filter_map(|(_, pod)| {
+                Some((self.cache.node_of(&pod.uid)?.to_owned(), self.cache.remove_pod(&pod.uid)?))
+            })
+            .collect();
+        let objection = own.iter().find_map(|(is_live, pod)| {
+            self.cache.prepare(pod);
+            let target = self.cache.node(node)?;
+            let rejection =
+                Checks::new(&self.profile, &self.cache, pod).and_then(|checks| checks.node(target)).err();
+            if *is_live {
+                self.cache.set_pod(node, pod.clone());
+            }
+            let reasons = rejection?
+                .reasons
+                .iter()
+                .map(|reason| reason.trim_start_matches("node(s) "))
+                .collect::<Vec<_>>()
+                .join(", ");
+            Some(format!("pod {} cannot run on {node}: {reasons}", pod.name()))
+        });
+        own.iter().for_each(|(_, pod)| drop(self.cache.remove_pod(&pod.uid)));
+        placed.into_iter().for_each(|(node, pod)| drop(self.cache.set_pod(&node, pod)));
+        objection
+    }
+
+    /// Counts the future pods of a group as running on a node, for the affinities of others. They take resources only if
+    /// they `will_run`.
+    pub(crate) fn assume(&mut self, node: &str, group: &[&Volume], pods: &[Pod], will_run: bool) {
+        let own: Vec<&Pod> =
+            pods.iter().filter(|pod| group.iter().any(|volume| volume.is_used_by(pod))).collect();
+        if own.iter().any(|pod| {
+            pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some()) && pod.metadata.uid.is_some()
+        }) {
+            return;
+        }
+        for mut pod in own.into_iter().filter(|pod| pod.metadata.uid.is_none()).cloned() {
+            if !will_run {
+                let spec = pod.spec.get_or_insert_default();
+                (spec.containers, spec.init_containers, spec.resources) = Default::default();
+            }
+            self.cache.set_pod(node, self.unplaced(&pod, group));
+        }
+    }
+
+    /// The nodes that can take volumes: first the one that is `preferred`, then those with the fewest.
+    pub(crate) fn candidates(&self, preferred: &str) -> Vec<String> {
+        let mut usable: Vec<_> = self.nodes.iter().filter(|(node, _)| takes_volumes(node)).collect();
+        let is_tainted = |node: &Node| {
+            node.spec.as_ref().and_then(|spec| spec.taints.as_ref()).is_some_and(|all| !all.is_empty())
+        };
+        usable.sort_by_key(|(node, volumes)| (node.name_any() != preferred, is_tainted(node), *volumes));
+        usable.into_iter().map(|(node, _)| node.name_any()).collect()
+    }
+
+    /// The node for a group of volumes that are restored, and need `bytes` of a disk. If its pods fit nowhere, the files are
+    /// restored all the same.
+    pub(crate) fn place(
+        &mut self,
+        cluster: &Cluster,
+        group: &[&Volume],
+        pods: &[Pod],
+        bytes: &dyn Fn(bool) -> Result<u64>,
+        named: Option<&str>,
+    ) -> Result<Node> {
+        let mut candidates = self.candidates(&group[0].node);
+        candidates.retain(|node| named.is_none_or(|named| named == node));
+        if let Some(node) = named.filter(|_| candidates.is_empty()) {
+            bail!("{node} is not a Ready, schedulable node");
+        }
+        let mut ranked: Vec<_> =
+            candidates.into_iter().map(|node| (self.objection(&node, group, pods), node)).collect();
+        ranked.sort_by_key(|(objection, _)| objection.is_some());
+        let (mut needed, mut is_exact, mut shortage) = (bytes(false)?, false, None);
+        for (objection, node) in ranked {
+            let ask = || {
+                wait(cluster::state(&cluster.node(&node), &group[0].name, None))
+                    .map(|state| state.available_bytes)
+            };
+            // A node that does not respond has no room.
+            let available = self.available.entry(node.clone()).or_insert_with(|| ask().unwrap_or(Some(0)));
+            if available.is_some_and(|free| free < needed) && !std::mem::replace(&mut is_exact, true) {
+                needed = bytes(true)?;
+            }
+            if let Some(free) = available.filter(|free| *free < needed) {
+                shortage.get_or_insert(format!(
+                    "{} needs {}, and {node} has {} free",
+                    group[0].label(),
+                    size(needed),
+                    size(free)
+                ));
+                continue;
+            }
+            *available = available.map(|free| free - needed);
+            objection.inspect(|objection| eprintln!("warning: {objection}"));
+            self.assume(&node, group, pods, true);
+            let (node, volumes) = self
+                .nodes
+                .iter_mut()
+                .find(|(found, _)| found.name_any() == node)
+                .context("the node is gone")?;
+            *volumes += group.len();
+            return Ok(node.clone());
+        }
+        bail!("{}", shortage.unwrap_or_else(|| "no node is Ready and schedulable".to_owned()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    fn node(name: &str, cpu: &str) -> Node {
+        let metadata = json!({"name": name, "labels": {"kubernetes.io/hostname": name}, "annotations": {isopod_api::keys::LOCAL_VOLUMES: "/v"}});
+        let status = json!({"allocatable": {"cpu": cpu, "pods": "10"}, "conditions": [{"type": "Ready", "status": "True"}]});
+        from_value(json!({"metadata": metadata, "status": status})).unwrap()
+    }
+
+    /// A pod of 1 CPU that avoids its siblings, and the volume of its claim.
+    fn replica(name: &str, uid: Value, node: Value) -> (Pod, Volume) {
+        let term =
+            json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"app": "db"}}});
+        let pod = json!({"metadata": {"name": name, "namespace": "shop", "uid": uid, "labels": {"app": "db"}}, "spec": {"nodeName": node,
+            "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}},
+            "containers": [{"name": "c", "resources": {"requests": {"cpu": "1"}}}],
+            "volumes": [{"name": "d", "persistentVolumeClaim": {"claimName": name}}]}});
+        let claim = Some(("shop".to_owned(), name.to_owned()));
+        (
+            from_value(pod).unwrap(),
+            Volume {
+                object: Default::default(),
+                name: name.to_owned(),
+                claim,
+                node: "old".to_owned(),
+                has_node: true,
+            },
+        )
+    }
+
+    #[test]
+    fn a_node_is_refused_for_its_resources_and_for_running_and_idle_siblings() {
+        let [(moved, volume), (running, _), (idle, idle_volume)] = [
+            replica("db-0", json!("0"), json!("old")),
+            replica("db-1", json!("1"), json!("taken")),
+            replica("db-2", Value::Null, Value::Null),
+        ];
+        let nodes = vec![
+            node("old", "2"),
+            node("taken", "2"),
+            node("small", "500m"),
+            node("spare", "2"),
+            node("free", "1"),
+        ];
+        let mut planner = Planner::new(nodes, vec![moved.clone(), running], Vec::new(), Vec::new()).unwrap();
+        let pods = [moved, idle];
+        planner.assume("spare", &[&idle_volume], &pods, false);
+        let mut objection = |node| planner.objection(node, &[&volume], &pods).unwrap_or_default();
+        assert_eq!(objection("small"), "pod db-0 cannot run on small: Insufficient cpu");
+        assert!(objection("taken").contains("anti-affinity") && objection("spare").contains("anti-affinity"));
+        assert_eq!([objection("free"), objection("free")], ["", ""]);
+    }
+}

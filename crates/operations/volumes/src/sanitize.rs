@@ -1,0 +1,267 @@
+//! Turns a saved object into one that can be created in a running cluster. Pure.
+//!
+//! What controllers derive is left out, as is what the cluster assigned: UIDs, addresses, nodes and volume names.
+
+use std::collections::HashMap;
+
+use isopod_rules::volumes::SELECTED_NODE;
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::Value;
+
+use crate::objects::Line;
+use crate::workloads::{controller, is_finished_job, items, text};
+
+/// The labels with which a Job selects the pods of its UID.
+const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
+
+pub(crate) fn remove(object: &mut Value, pointer: &str, keys: &[&str]) {
+    if let Some(map) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
+        map.retain(|key, _| !keys.contains(&key.as_str()));
+    }
+}
+
+/// The API group and the resource.
+pub(crate) fn kind(line: &Line) -> (&str, &str) {
+    (text(&line.object["apiVersion"]).rsplit_once('/').unwrap_or_default().0, &line.resource)
+}
+
+pub(crate) fn is_claim(line: &Line) -> bool {
+    kind(line) == ("", "persistentvolumeclaims")
+}
+
+/// Whether it is one version of a workload. Controllers create only the newest again.
+pub(crate) fn is_revision(line: &Line) -> bool {
+    matches!(kind(line), ("apps", "replicasets" | "controllerrevisions") | ("", "pods"))
+        && controller(&line.object).is_some()
+}
+
+/// The order in which objects are created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    /// What pods need, and what operators would otherwise generate again.
+    Configuration,
+    Pods,
+    /// After the objects that may be older than a limit, and before all that make controllers create pods.
+    Limits,
+    /// Before their owners, which then adopt them.
+    Revisions,
+    Others,
+    Workloads,
+    Autoscalers,
+}
+
+pub(crate) fn rank(line: &Line) -> Rank {
+    match kind(line) {
+        ("", "pods") => Rank::Pods,
+        ("", "resourcequotas" | "limitranges") => Rank::Limits,
+        ("apps", "replicasets" | "controllerrevisions") => Rank::Revisions,
+        ("", "replicationcontrollers") | ("apps" | "batch", _) => Rank::Workloads,
+        ("autoscaling", _) => Rank::Autoscalers,
+        ("" | "rbac.authorization.k8s.io" | "networking.k8s.io" | "resource.k8s.io", _) => {
+            Rank::Configuration
+        }
+        _ => Rank::Others,
+    }
+}
+
+/// Removes the objects that are not restored, and returns them. The pods that a StatefulSet keeps on an older revision
+/// stay, since it would start the newest on their data.
+pub(crate) fn leave_out(lines: &mut Vec<Line>) -> Vec<Line> {
+    let sets = lines.iter().filter(|line| kind(line) == ("apps", "statefulsets")).map(|line| &line.object);
+    let newest: HashMap<String, Value> = sets
+        .map(|set| (text(&set["metadata"]["uid"]).to_owned(), set["status"]["updateRevision"].clone()))
+        .collect();
+    let is_held_back = |line: &Line| {
+        let (metadata, newest) = (
+            &line.object["metadata"],
+            controller(&line.object).and_then(|owner| newest.get(text(&owner["uid"]))),
+        );
+        kind(line) == ("", "pods")
+            && metadata["deletionTimestamp"].is_null()
+            && newest.is_some_and(|newest| {
+                newest.is_string() && metadata["labels"]["controller-revision-hash"] != *newest
+            })
+    };
+    lines.extract_if(.., |line| is_left_out(line) && !is_held_back(line)).collect()
+}
+
+/// Whether a controller creates it again, or it would repeat finished work.
+fn is_left_out(line: &Line) -> bool {
+    let (metadata, controller) = (&line.object["metadata"], controller(&line.object));
+    // A claim that was deleted by mistake stays, with its data, for as long as its pod.
+    !metadata["deletionTimestamp"].is_null() && !is_claim(line)
+        || match kind(line) {
+            ("", "pods") => {
+                controller.is_some()
+                    || ["Succeeded", "Failed"].contains(&text(&line.object["status"]["phase"]))
+            }
+            ("batch", "jobs") => controller.is_some() || is_finished_job(&line.object),
+            ("discovery.k8s.io", _) => controller.is_some(),
+            ("", "persistentvolumeclaims") | ("resource.k8s.io", _) => {
+                controller.is_some_and(|owner| owner["kind"] == "Pod")
+            }
+            ("", "endpoints") => !metadata["labels"]["endpoints.kubernetes.io/managed-by"].is_null(),
+            ("", "configmaps") => metadata["name"] == "kube-root-ca.crt",
+            (
+                "coordination.k8s.io" | "snapshot.storage.k8s.io" | "certificates.k8s.io" | "storage.k8s.io",
+                _,
+            ) => true,
+            _ => false,
+        }
+}
+
+/// Whether a controller of the cluster adds the finalizer again when it is needed.
+fn is_built_in(finalizer: &str) -> bool {
+    let domain = finalizer.split_once('/').unwrap_or_default().0;
+    ["orphan", "foregroundDeletion"].contains(&finalizer)
+        || ["kubernetes.io", "isopod.io"].iter().any(|own| domain.ends_with(own))
+}
+
+/// Only what identifies and describes an object.
+pub(crate) fn bare_metadata(object: &mut Value) {
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.retain(|key, _| ["name", "namespace", "labels", "annotations"].contains(&key.as_str()));
+    }
+    remove(object, "", &["status"]);
+}
+
+/// The object for the namespace `new`, without its owners.
+pub(crate) fn fresh(line: &Line, new: &str) -> Value {
+    let (mut object, old) = (line.object.clone(), text(&line.object["metadata"]["namespace"]));
+    bare_metadata(&mut object);
+    object["metadata"]["namespace"] = new.into();
+    // An operator's finalizer and status stand for what it has created outside the cluster, which a copy does not have.
+    if old == new {
+        let saved = items(&line.object["metadata"]["finalizers"]).iter();
+        let finalizers: Vec<Value> = saved.filter(|name| !is_built_in(text(name))).cloned().collect();
+        if !finalizers.is_empty() {
+            object["metadata"]["finalizers"] = finalizers.into();
+        }
+        // The API server ignores it if the resource has a status subresource.
+        if let Some(status) = line.object.get("status").filter(|_| rank(line) == Rank::Others) {
+            object["status"] = status.clone();
+        }
+    }
+    match kind(line) {
+        ("", "pods") => unschedule(&mut object),
+        ("", "services") if object["spec"]["clusterIP"] != "None" => {
+            remove(&mut object, "/spec", &["clusterIP", "clusterIPs"])
+        }
+        ("", "secrets") if object["type"] == "kubernetes.io/service-account-token" => {
+            remove(&mut object, "", &["data"]);
+            remove(&mut object, "/metadata/annotations", &["kubernetes.io/service-account.uid"]);
+        }
+        // It keeps the name of its volume: unless that is replaced, it waits, and gets no empty one.
+        ("", "persistentvolumeclaims") => {
+            let binding =
+                ["pv.kubernetes.io/bind-completed", "pv.kubernetes.io/bound-by-controller", SELECTED_NODE];
+            remove(&mut object, "/metadata/annotations", &binding);
+        }
+        ("batch", "jobs") if object["spec"]["manualSelector"] != true => {
+            remove(&mut object, "/spec", &["selector"]);
+            remove(&mut object, "/metadata/labels", &JOB_LABELS);
+            remove(&mut object, "/spec/template/metadata/labels", &JOB_LABELS);
+        }
+        _ => {}
+    }
+    object
+}
+
+fn unschedule(pod: &mut Value) {
+    remove(pod, "/spec", &["nodeName", "priority", "overhead", "ephemeralContainers"]);
+}
+
+/// A pod as it was before it was scheduled.
+pub(crate) fn unscheduled(pod: &Pod) -> serde_json::Result<Pod> {
+    let mut object = serde_json::to_value(pod)?;
+    bare_metadata(&mut object);
+    unschedule(&mut object);
+    serde_json::from_value(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn line(api_version: &str, resource: &str, mut object: Value) -> Line {
+        object["apiVersion"] = api_version.into();
+        object["metadata"]["namespace"] = "shop".into();
+        Line { resource: resource.to_owned(), object }
+    }
+
+    #[test]
+    fn derived_and_finished_objects_are_left_out() {
+        let owned =
+            |kind: &str| json!({"metadata": {"ownerReferences": [{"kind": kind, "controller": true}]}});
+        for (api_version, resource, object, expected) in [
+            ("v1", "pods", owned("ReplicaSet"), true),
+            ("v1", "pods", json!({"status": {"phase": "Running"}}), false),
+            ("v1", "pods", json!({"status": {"phase": "Succeeded"}}), true),
+            (
+                "batch/v1",
+                "jobs",
+                json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}}),
+                true,
+            ),
+            ("v1", "persistentvolumeclaims", owned("Pod"), true),
+            ("v1", "persistentvolumeclaims", owned("Cluster"), false),
+            ("v1", "persistentvolumeclaims", json!({"metadata": {"deletionTimestamp": "now"}}), false),
+            ("v1", "secrets", json!({"metadata": {"deletionTimestamp": "now"}}), true),
+            ("v1", "secrets", owned("Cluster"), false),
+            ("example.com/v1", "pods", owned("Cluster"), false),
+        ] {
+            assert_eq!(
+                is_left_out(&line(api_version, resource, object.clone())),
+                expected,
+                "{resource} {object}"
+            );
+        }
+    }
+
+    #[test]
+    fn only_the_pods_that_a_stateful_set_holds_back_are_restored() {
+        let pod = |revision: &str| {
+            let metadata = json!({"labels": {"controller-revision-hash": revision}, "ownerReferences": [{"uid": "set", "controller": true}]});
+            line("v1", "pods", json!({"metadata": metadata}))
+        };
+        let set = line(
+            "apps/v1",
+            "statefulsets",
+            json!({"metadata": {"uid": "set"}, "status": {"updateRevision": "new"}}),
+        );
+        let mut lines = vec![pod("old"), pod("new"), set];
+        assert_eq!(
+            leave_out(&mut lines).into_iter().map(|line| line.object).collect::<Vec<_>>(),
+            [pod("new").object]
+        );
+    }
+
+    #[test]
+    fn an_operators_status_and_finalizers_come_back_in_place_but_not_in_a_copy() {
+        let finalizers = ["example.com/bucket", "orphan", "kubernetes.io/pvc-protection"];
+        let bucket = line(
+            "example.com/v1",
+            "buckets",
+            json!({"metadata": {"uid": "u", "finalizers": finalizers}, "status": {"id": 7}}),
+        );
+        let metadata = json!({"namespace": "shop", "finalizers": ["example.com/bucket"]});
+        assert_eq!(
+            fresh(&bucket, "shop"),
+            json!({"apiVersion": "example.com/v1", "metadata": metadata, "status": {"id": 7}})
+        );
+        assert_eq!(
+            fresh(&bucket, "copy"),
+            json!({"apiVersion": "example.com/v1", "metadata": {"namespace": "copy"}})
+        );
+    }
+
+    #[test]
+    fn a_service_gets_a_new_cluster_ip_unless_it_is_headless() {
+        let spec = |ip: &str| {
+            fresh(&line("v1", "services", json!({"spec": {"clusterIP": ip}})), "shop")["spec"].clone()
+        };
+        assert_eq!([spec("10.43.0.9"), spec("None")], [json!({}), json!({"clusterIP": "None"})]);
+    }
+}

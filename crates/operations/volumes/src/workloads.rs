@@ -1,0 +1,126 @@
+//! The pods that workloads would create, so that the volumes of a workload without pods stay together too. Pure.
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::{Value, json};
+
+/// The API version and resource of each workload, and the place of its pod template.
+pub(crate) const KINDS: [(&str, &str, &str); 7] = [
+    ("apps/v1", "statefulsets", "/spec/template"),
+    ("apps/v1", "deployments", "/spec/template"),
+    ("apps/v1", "replicasets", "/spec/template"),
+    ("apps/v1", "daemonsets", "/spec/template"),
+    ("batch/v1", "cronjobs", "/spec/jobTemplate/spec/template"),
+    ("batch/v1", "jobs", "/spec/template"),
+    ("v1", "replicationcontrollers", "/spec/template"),
+];
+
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+pub(crate) fn items(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(crate) fn items_mut<'a>(
+    object: &'a mut Value,
+    pointer: &str,
+) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+    object.pointer_mut(pointer).and_then(Value::as_array_mut).into_iter().flatten()
+}
+
+/// The owner reference of an object's controller.
+pub(crate) fn controller(object: &Value) -> Option<&Value> {
+    items(&object["metadata"]["ownerReferences"]).iter().find(|owner| owner["controller"] == true)
+}
+
+pub(crate) fn is_finished_job(job: &Value) -> bool {
+    let has_ended = |condition: &Value| {
+        ["Complete", "Failed"].contains(&text(&condition["type"])) && condition["status"] == "True"
+    };
+    items(&job["status"]["conditions"]).iter().any(has_ended)
+}
+
+/// One pod of a workload; of a StatefulSet, one for each ordinal that has one of the namespace's `claims`. They have no UID.
+pub(crate) fn future_pods(resource: &str, object: &Value, claims: &[&str]) -> Vec<Pod> {
+    let is_own =
+        |(version, plural, _): &&(&str, &str, &str)| *plural == resource && object["apiVersion"] == *version;
+    let Some(template) = KINDS.iter().find(is_own).and_then(|(.., pointer)| object.pointer(pointer)) else {
+        return Vec::new();
+    };
+    // Its controller has the current template.
+    let is_derived = ["replicasets", "jobs"].contains(&resource) && controller(object).is_some();
+    if is_derived || resource == "jobs" && is_finished_job(object) {
+        return Vec::new();
+    }
+    let (name, templates) =
+        (text(&object["metadata"]["name"]), items(&object["spec"]["volumeClaimTemplates"]));
+    let volumes: Vec<&str> = templates.iter().map(|claim| text(&claim["metadata"]["name"])).collect();
+    let ordinal = |claim: &str| {
+        volumes
+            .iter()
+            .find_map(|volume| claim.strip_prefix(&format!("{volume}-{name}-"))?.parse::<u32>().ok())
+    };
+    let mut names: Vec<String> =
+        claims.iter().filter_map(|claim| Some(format!("{name}-{}", ordinal(claim)?))).collect();
+    names.sort();
+    names.dedup();
+    names.extend(names.is_empty().then(|| name.to_owned()));
+    let pod = |name: String| {
+        let metadata = json!({"name": name, "namespace": object["metadata"]["namespace"], "labels": template["metadata"]["labels"]});
+        let mut pod = json!({"metadata": metadata, "spec": template["spec"]});
+        let own = volumes.iter().map(|volume| json!({"name": volume, "persistentVolumeClaim": {"claimName": format!("{volume}-{name}")}}));
+        let shared = items(&template["spec"]["volumes"])
+            .iter()
+            .filter(|volume| !volumes.contains(&text(&volume["name"])));
+        pod["spec"]["volumes"] = shared.cloned().chain(own).collect();
+        let mut pod: Pod = serde_json::from_value(pod).ok()?;
+        // The API server gives this default to pods, and not to templates.
+        for resources in pod
+            .spec
+            .iter_mut()
+            .flat_map(|spec| &mut spec.containers)
+            .filter_map(|container| container.resources.as_mut())
+        {
+            for (name, limit) in resources.limits.iter().flatten() {
+                resources
+                    .requests
+                    .get_or_insert_default()
+                    .entry(name.clone())
+                    .or_insert_with(|| limit.clone());
+            }
+        }
+        Some(pod)
+    };
+    names.into_iter().filter_map(pod).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stateful_set_has_a_pod_with_all_claims_for_each_ordinal_that_has_one() {
+        let set = json!({"apiVersion": "apps/v1", "metadata": {"name": "db", "namespace": "shop"}, "spec": {"replicas": 0,
+            "template": {"spec": {"containers": []}},
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}}, {"metadata": {"name": "wal"}}]}});
+        let claims = |pod: Pod| -> Vec<String> {
+            pod.spec
+                .unwrap()
+                .volumes
+                .unwrap()
+                .into_iter()
+                .map(|volume| volume.persistent_volume_claim.unwrap().claim_name)
+                .collect()
+        };
+        let pods = future_pods(
+            "statefulsets",
+            &set,
+            &["data-db-0", "wal-db-0", "wal-db-3", "data-db-x", "data-other-1"],
+        );
+        assert_eq!(
+            pods.into_iter().map(claims).collect::<Vec<_>>(),
+            [["data-db-0", "wal-db-0"], ["data-db-3", "wal-db-3"]]
+        );
+    }
+}
