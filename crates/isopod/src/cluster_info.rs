@@ -7,10 +7,10 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use isopod_client::Api;
 use isopod_client::Watch;
 use k8s_openapi::api::core::v1::ConfigMap;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 use std::net::SocketAddr;
 use std::time::Duration;

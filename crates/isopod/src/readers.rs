@@ -104,8 +104,9 @@ async fn may(api: &ApiServer, user: &UserInfo, verb: Verb, group: &str, resource
 mod tests {
     use super::*;
     use anyhow::Result;
+    use isopod_client::Api;
     use k8s_openapi::api::core::v1::{Namespace, Service};
-    use kube::api::{Api, ListParams};
+    use kube::api::ListParams;
     use tokio_util::sync::CancellationToken;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

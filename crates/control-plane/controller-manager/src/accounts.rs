@@ -6,11 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_client::connect::ConnectError;
-use isopod_client::{Clock, KubeconfigTls, Servers};
+use isopod_client::{Api, Clock, KubeconfigTls, Servers};
 use jiff::Timestamp;
 use k8s_openapi::api::authentication::v1::{TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::ServiceAccount;
-use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 use kube::client::Body;
 use tokio::sync::{Notify, watch};

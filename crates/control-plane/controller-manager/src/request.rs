@@ -2,23 +2,20 @@
 
 use http::{Method, Request};
 use isopod_api::json;
+use isopod_api::names::url_segment;
 use isopod_api::status::Reason;
 use isopod_controller_manager_core::plan::{ApiError, PatchKind, Propagation, Resource, Target, Write};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ListMeta, ObjectMeta};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-
-/// The bytes that are escaped in a path segment or query value.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':');
 
 fn push_segment(path: &mut String, segment: &str) {
-    path.extend(utf8_percent_encode(segment, ESCAPED));
+    path.push_str(&url_segment(segment));
 }
 
 /// Escapes each segment of a path, except the wildcard `*`.
 pub(crate) fn escape_segments(path: &str) -> String {
     let escape = |segment: &str| match segment {
         "*" => segment.to_owned(),
-        _ => utf8_percent_encode(segment, ESCAPED).to_string(),
+        _ => url_segment(segment).into_owned(),
     };
     path.split('/').map(escape).collect::<Vec<_>>().join("/")
 }
@@ -334,7 +331,7 @@ mod tests {
         );
         assert_eq!(
             path(&target("rbac.authorization.k8s.io", "clusterroles", None, "system:a/b"), None),
-            "/apis/rbac.authorization.k8s.io/v1/clusterroles/system:a%2Fb"
+            "/apis/rbac.authorization.k8s.io/v1/clusterroles/system:a%252Fb"
         );
         assert_eq!(path(&target("", "pods", Some("d"), ""), None), "/api/v1/namespaces/d/pods");
     }

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper::body::Bytes;
 use hyper_util::rt::TokioIo;
+use isopod_api::names::url_segment;
 use isopod_pki::shared::Bundle;
 use isopod_pki::tls::{PresentedChain, ServerCheck, ServerTrust};
 use isopod_pki::x509::Roots;
@@ -99,7 +100,9 @@ impl ServerCheck for Pin {
 pub(crate) async fn bundle(join: &Join) -> Result<Bundle, Error> {
     let token = join.token(Joiner::Server).await?;
     let name = crate::tokens::bundle_name(&token.id);
-    let secret = get(&join.server, &token, &format!("/api/v1/namespaces/kube-system/secrets/{name}")).await?;
+    let secret =
+        get(&join.server, &token, &format!("/api/v1/namespaces/kube-system/secrets/{}", url_segment(&name)))
+            .await?;
     open_bundle(&token, &secret)
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use isopod_client::Api;
 use isopod_client::{
     Change, Clock, EventRecorder, EventType, Informer, Informers, ObjectKey, Store, SystemClock,
     object_reference,
@@ -19,7 +20,6 @@ use isopod_client::{
 use isopod_etcd::Engine;
 use isopod_kv::Member;
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
 use kube::api::DeleteParams;
 use tokio::sync::watch;
 use tokio::time::Instant;

@@ -17,11 +17,10 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use isopod_api::keys::{DNS_MANAGER, INGRESS_MANAGER};
-use isopod_client::{Change, Informers, Store};
+use isopod_client::{Api, Change, Informers, Store};
 use isopod_rules::node::is_unreachable;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::Api;
 use kube::api::{DeleteParams, Preconditions};
 use tokio::sync::Notify;
 use tokio::time::Instant;

@@ -1,7 +1,7 @@
 //! Untyped JSON access to objects of any kind, for operations too small to justify a type for each.
 
 use isopod_api::Value;
-use kube::Api;
+use isopod_client::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 use kube::core::DynamicObject;
 use kube::discovery::ApiResource;

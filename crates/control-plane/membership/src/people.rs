@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use isopod_api::json;
 use isopod_api::keys::KUBECONFIG_ENDS;
+use isopod_client::Api;
 use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::ServiceAccount;
-use kube::Api;
 use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
 
 use crate::error::{Context, Error, refused};

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use isopod_api::keys::JOIN_SECRET_TYPE;
 use isopod_api::{Value, json};
+use isopod_client::Api;
 use isopod_pki::shared::{Bundle, Settings};
 use isopod_pki::tls::certificates;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{Api, DeleteParams, ListParams};
+use kube::api::{DeleteParams, ListParams};
 
 use crate::error::{Context, Error, refused};
 use crate::objects::{apply, create};

@@ -1,8 +1,9 @@
 //! `kube-public/local-registry-hosting` (KEP-1755), by which Tilt and Skaffold find the registry.
 
+use isopod_client::Api;
 use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt;
 use kube::api::{DeleteParams, ObjectMeta, PostParams};
-use kube::{Api, ResourceExt};
 
 use crate::Address;
 

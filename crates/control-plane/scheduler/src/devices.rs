@@ -6,7 +6,7 @@ use crate::state::{Cancelled, State};
 use isopod_api::json;
 use isopod_api::release::Gate;
 use isopod_client::api_error::is_conflict;
-use isopod_client::{Clock, EventType, SystemClock, object_reference};
+use isopod_client::{Api, Clock, EventType, SystemClock, object_reference};
 use isopod_rules::devices::{PROTECTION, allocation, claims_of, is_reserved_for};
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::devices::Grant;
@@ -14,7 +14,7 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, ResourceClaim, ResourceClaimConsumerReference, ResourceClaimStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::api::{Api, DeleteParams, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 use std::sync::Arc;
 use tracing::warn;
 

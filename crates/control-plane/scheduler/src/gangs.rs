@@ -9,14 +9,14 @@
 use crate::Scheduler;
 use crate::state::{Decision, State};
 use isopod_api::json;
-use isopod_client::{Change, Clock, SystemClock};
+use isopod_client::{Api, Change, Clock, SystemClock};
 use isopod_scheduler_core::gangs::{Gang, group_of};
 use isopod_scheduler_core::plugins::GangScheduling;
 use isopod_scheduler_core::{PodInfo, Queue};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::scheduling::v1alpha2::PodGroup;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use std::sync::Arc;
 use std::time::Duration;
 use tracing::debug;

@@ -4,10 +4,10 @@ use crate::Scheduler;
 use crate::state::Cancelled;
 use isopod_api::json;
 use isopod_api::release::changes;
-use isopod_client::{Clock, Store, SystemClock, object_reference};
+use isopod_client::{Api, Clock, Store, SystemClock, object_reference};
 use isopod_scheduler_core::PodInfo;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{Api, DeleteParams, Preconditions};
+use kube::api::{DeleteParams, Preconditions};
 use std::sync::Arc;
 use tracing::warn;
 

@@ -4,10 +4,11 @@ use crate::bind_retries::with_retries;
 use crate::report_order::Turn;
 use crate::{Scheduler, metrics, plugin_metrics};
 use isopod_api::json;
-use isopod_client::{Clock, EventType, SystemClock, object_reference};
+use isopod_api::names::url_segment;
+use isopod_client::{Api, Clock, EventType, SystemClock, object_reference};
 use isopod_scheduler_core::PodInfo;
 use k8s_openapi::api::core::v1::Pod;
-use kube::api::{Api, Patch, PatchParams};
+use kube::api::{Patch, PatchParams};
 use std::sync::Arc;
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -60,10 +61,14 @@ impl Scheduler {
         });
         let client = &self.client;
         let post = move || {
-            let request = http::Request::post(format!("/api/v1/namespaces/{namespace}/pods/{name}/binding"))
-                .header(http::header::CONTENT_TYPE, "application/json")
-                .body(body.to_string().into_bytes())
-                .expect("names are valid in a path");
+            let request = http::Request::post(format!(
+                "/api/v1/namespaces/{}/pods/{}/binding",
+                url_segment(namespace),
+                url_segment(name)
+            ))
+            .header(http::header::CONTENT_TYPE, "application/json")
+            .body(body.to_string().into_bytes())
+            .expect("names are valid in a path");
             client.request_text(request)
         };
         match with_retries(post).await {

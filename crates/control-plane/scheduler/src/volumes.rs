@@ -3,13 +3,14 @@
 use crate::Scheduler;
 use crate::state::{Cancelled, State};
 use isopod_api::json;
+use isopod_client::Api;
 use isopod_client::api_error::is_conflict;
 use isopod_client::object_reference;
 use isopod_rules::volumes::{SELECTED_NODE, is_reserved_for};
 use isopod_scheduler_core::PodInfo;
 use isopod_scheduler_core::storage::{BindingError, VolumeAssignment};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::api::{Api, Patch, PatchParams, PostParams};
+use kube::api::{Patch, PatchParams, PostParams};
 
 /// Maximum attempts to annotate a claim that is modified concurrently.
 const TRIES: u32 = 5;

@@ -407,7 +407,7 @@ fn label_control_plane(
     let (node, stop) = (node.to_owned(), shutdown.clone());
     let label = isopod_api::json!({"metadata": {"labels": {"node-role.kubernetes.io/control-plane": ""}}});
     parts.spawn(async move {
-        let api: kube::Api<NodeObject> = kube::Api::all(client.clone());
+        let api: isopod_client::Api<NodeObject> = isopod_client::Api::all(client.clone());
         let mut watch = isopod_client::Watch::<NodeObject>::object(client, None, &node);
         let (params, patch) = (kube::api::PatchParams::default(), kube::api::Patch::Merge(label));
         let mut labelled = None;

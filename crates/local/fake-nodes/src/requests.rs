@@ -1,6 +1,7 @@
 //! The simulator's writes to the API server. Responses are not decoded: the informers deliver the results.
 
 use http::Method;
+use isopod_api::names::url_segment;
 use isopod_api::{Value, json};
 use kube::api::ObjectMeta;
 
@@ -29,8 +30,10 @@ impl Requests {
 
     /// Creates or renews a node's Lease.
     pub(crate) async fn apply_lease(&self, node: &str, lease: &Value) -> kube::Result<()> {
-        let path =
-            format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{node}?force=true");
+        let path = format!(
+            "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{}?force=true",
+            url_segment(node)
+        );
         self.send(Method::PATCH, &path, "application/apply-patch+yaml", lease).await
     }
 
@@ -54,7 +57,9 @@ impl Requests {
 fn path(object: &ObjectMeta) -> String {
     let name = object.name.as_deref().unwrap_or_default();
     match &object.namespace {
-        Some(namespace) => format!("/api/v1/namespaces/{namespace}/pods/{name}"),
-        None => format!("/api/v1/nodes/{name}"),
+        Some(namespace) => {
+            format!("/api/v1/namespaces/{}/pods/{}", url_segment(namespace), url_segment(name))
+        }
+        None => format!("/api/v1/nodes/{}", url_segment(name)),
     }
 }

@@ -7,12 +7,13 @@
 
 use crate::watches::resource;
 use isopod_api::keys::{INGRESS_LISTENERS, INGRESS_NODE};
+use isopod_client::Api;
 use isopod_client::Scope;
 use isopod_rules::node::is_unreachable;
 use k8s_openapi::api::core::v1::Node;
+use kube::Client;
 use kube::api::{Patch, PatchParams};
 use kube::core::DynamicObject;
-use kube::{Api, Client};
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -6,13 +6,14 @@
 use crate::upstream::ServiceEndpoints;
 use crate::watches::resource;
 use isopod_api::keys::DEDICATED_GATEWAY;
+use isopod_client::Api;
 use isopod_client::ObjectKey;
 use isopod_ingress_core::{DedicatedGateway, MANAGED_BY, MANAGER, ServiceType, Socket};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::Client;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use kube::core::DynamicObject;
-use kube::{Api, Client};
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};

@@ -6,15 +6,16 @@
 use crate::agents::{Announcement, Listeners};
 use crate::watches::resource;
 use isopod_api::keys::{DEDICATED_GATEWAY, INGRESS_AGENTS_MANAGER, SERVICE_TYPE};
+use isopod_client::Api;
 use isopod_client::ObjectKey;
 use isopod_ingress_core::{
     GATEWAY_CONTROLLER, INGRESS_CONTROLLER, MANAGED_BY, MANAGER, NAME, Socket, Transport,
 };
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::Client;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, DynamicObject, ObjectMeta};
-use kube::{Api, Client};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -3,12 +3,12 @@
 use crate::publish::is_settled;
 use crate::sources::Sources;
 use futures::StreamExt;
-use isopod_client::{EventRecorder, EventType, ObjectKey};
+use isopod_client::{Api, EventRecorder, EventType, ObjectKey};
 use isopod_ingress_core::{Status, Warning};
 use k8s_openapi::api::core::v1::ObjectReference;
+use kube::Client;
 use kube::api::PostParams;
 use kube::core::{DynamicObject, TypeMeta};
-use kube::{Api, Client};
 use std::collections::{HashMap, HashSet};
 
 /// Maximum number of concurrent status updates.

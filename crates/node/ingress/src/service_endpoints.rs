@@ -5,13 +5,14 @@
 
 use crate::upstream::ServiceEndpoints;
 use crate::watches::resource;
+use isopod_client::Api;
 use isopod_client::ObjectKey;
 use isopod_ingress_core::{MANAGED_BY, MANAGER};
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
+use kube::Client;
 use kube::api::{Patch, PatchParams};
 use kube::core::{DynamicObject, ObjectMeta};
-use kube::{Api, Client};
 use serde_json::{Value, json};
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -118,7 +118,7 @@ impl Follower<'_> {
 
 /// Waits until this node may list policies, which another distribution's control plane may not grant.
 async fn permission(config: &Config, informers: &Informers, shared: &Shared) {
-    let api = kube::Api::<NetworkPolicy>::all(informers.client());
+    let api = isopod_client::Api::<NetworkPolicy>::all(informers.client());
     let (mut told, mut backoff) = (false, Backoff::new(RETRY_MIN, RETRY_MAX));
     loop {
         match api.list(&ListParams::default().limit(1)).await {

@@ -6,7 +6,9 @@
 use crate::node_report::{self, LaggingNode};
 use crate::rotate::{self, Step};
 use anyhow::{Context, Result, bail, ensure};
+use isopod_api::names::url_segment;
 use isopod_cli::wait::poll;
+use isopod_client::Api;
 use isopod_installation::admin;
 use isopod_installation::process::Process;
 use isopod_membership::shared_cas::{Progress, Publisher};
@@ -14,7 +16,7 @@ use isopod_membership::{NodeSettings, members};
 use isopod_pki::rotation::{self, Stage};
 use isopod_rules::node::is_ready;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
@@ -233,7 +235,12 @@ impl Rollout<'_> {
             for node in admin::real_nodes(&client).await? {
                 let name = node.name_any();
                 if is_ready(&node) && !answered.contains(&name) {
-                    match admin::text_of(&client, &format!("/api/v1/nodes/{name}/proxy/healthz")).await? {
+                    match admin::text_of(
+                        &client,
+                        &format!("/api/v1/nodes/{}/proxy/healthz", url_segment(&name)),
+                    )
+                    .await?
+                    {
                         text if text.trim() == "ok" => drop(answered.insert(name)),
                         _ => silent.push(name),
                     }

@@ -7,13 +7,12 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, Subcommand};
 use isopod_api::duration;
 use isopod_cli::output::format_error;
-use isopod_client::{Clock, SystemClock};
+use isopod_client::{Api, Clock, SystemClock};
 use isopod_installation::admin;
 use isopod_installation::process::Process;
 use isopod_membership::shared_cas::{Progress, Publisher, RotationStep};
 use isopod_pki::rotation::{self, Stage};
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

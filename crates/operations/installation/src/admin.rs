@@ -2,8 +2,9 @@
 
 use crate::process::Process;
 use anyhow::{Context, Result, bail};
+use isopod_client::Api;
 use k8s_openapi::api::core::v1::Node;
-use kube::api::{Api, ListParams};
+use kube::api::ListParams;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 

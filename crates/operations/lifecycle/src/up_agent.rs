@@ -4,13 +4,13 @@ use crate::background::{Background, step};
 use crate::up_server::why_not_ready;
 use anyhow::{Context, Result, bail};
 use futures::future::LocalBoxFuture;
+use isopod_client::Api;
 use isopod_client::Servers;
 use isopod_membership::Joined;
 use isopod_rules::node::is_ready;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

@@ -3,11 +3,11 @@
 use crate::background::{Background, step};
 use anyhow::{Error, Result, bail};
 use futures::future::LocalBoxFuture;
+use isopod_client::Api;
 use isopod_installation::admin;
 use isopod_membership::VirtualIpLease;
 use isopod_rules::node::{condition, is_ready};
 use k8s_openapi::api::core::v1::Node;
-use kube::Api;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::Path;

@@ -3,13 +3,13 @@
 use crate::listener::{self, Credentials, Listener, RETRY};
 use crate::objects::{self, CONTROLLER_MANAGER, Component, NAMESPACE, Observed, PROXY, SCHEDULER};
 use anyhow::Result;
-use isopod_client::{Change, Informer, Informers, Scope};
+use isopod_client::{Api, Change, Informer, Informers, Scope};
 use isopod_component_server::query::query_pairs;
 use isopod_component_server::{ExtraPage, PageRenderer};
 use isopod_controller_manager::OwnerGraph;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::api::{Api, DeleteParams, ObjectMeta, PostParams};
+use kube::api::{DeleteParams, ObjectMeta, PostParams};
 use kube::core::{ApiResource, DynamicObject, GroupVersionKind, PartialObjectMeta};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;

@@ -6,10 +6,12 @@
 //! CA, so the address must first present a certificate that also has a name reserved for API servers.
 
 use http::Uri;
+use isopod_api::names::url_segment;
+use isopod_client::Api;
 use isopod_client::Servers;
 use isopod_membership::Joined;
 use k8s_openapi::api::core::v1::Node;
-use kube::{Api, ResourceExt};
+use kube::ResourceExt;
 use rustls::pki_types::ServerName;
 use rustls::server::ParsedCertificate;
 use std::net::{IpAddr, SocketAddr};
@@ -63,7 +65,9 @@ pub(super) async fn call_kubelets(client: kube::Client, own: String) {
 
 /// Returns the node if it has to be called again.
 async fn call(client: kube::Client, node: String) -> Option<String> {
-    let request = http::Request::get(format!("/api/v1/nodes/{node}/proxy/healthz")).body(Vec::new()).ok()?;
+    let request = http::Request::get(format!("/api/v1/nodes/{}/proxy/healthz", url_segment(&node)))
+        .body(Vec::new())
+        .ok()?;
     match tokio::time::timeout(CALL_TIMEOUT, client.request_text(request)).await {
         Ok(Ok(_)) => None,
         Ok(Err(kube::Error::Api(status))) if status.code == 404 => None,

@@ -1,10 +1,10 @@
 //! The certificates that could not be ordered by ACME.
 
 use anyhow::Result;
+use isopod_client::Api;
 use isopod_ingress_core::acme::schedule::{FAILURES, Failure};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 
 /// A failure whose retry is this late has no issuer any more, as after `--acme-email` was removed.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);

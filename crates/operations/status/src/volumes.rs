@@ -4,12 +4,14 @@ use crate::report::{LostVolume, VolumeStatus};
 use anyhow::{Context, Result};
 use isopod_api::keys::BACKUP_ERROR;
 use isopod_api::local_directory::DirectoryState;
+use isopod_api::names::url_segment;
 use isopod_api::well_known::FAKE_NODE;
 use isopod_cli::output::format_error;
+use isopod_client::Api;
 use isopod_rules::node::is_ready;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use kube::ResourceExt;
 use kube::api::ListParams;
-use kube::{Api, ResourceExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -101,7 +103,11 @@ async fn missing(
 ) -> Result<Vec<LostVolume>> {
     let paths = volumes.iter().map(|volume| ("path", &volume.path));
     let url = isopod_http_connection::client::Url::parse_with_params("https://node", paths)?;
-    let path = format!("/api/v1/nodes/{node}/proxy/localVolumes?{}", url.query().unwrap_or_default());
+    let path = format!(
+        "/api/v1/nodes/{}/proxy/localVolumes?{}",
+        url_segment(&node),
+        url.query().unwrap_or_default()
+    );
     let answer = client.request_text(http::Request::get(path).body(Vec::new())?).await?;
     let missing: BTreeSet<String> = serde_json::from_str(&answer)?;
     volumes.retain(|volume| missing.contains(&volume.path));

@@ -5,6 +5,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use isopod_api::release::Release;
 use isopod_cli::wait::{CHECK_TIME_MAX, POLL_INTERVAL, in_time, poll};
+use isopod_client::Api;
 use isopod_client::Servers;
 use isopod_installation::admin;
 use isopod_installation::process::Process;
@@ -14,7 +15,6 @@ use isopod_rules::node::condition;
 use isopod_rules::pod::{is_ready as is_pod_ready, is_terminal};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::Api;
 use kube::api::ListParams;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;

@@ -304,6 +304,24 @@ pub fn is_http_header_name(value: &str) -> Vec<String> {
     )]
 }
 
+/// Escapes a name for one segment of a URL's path. The API server decodes a path before it splits it, so what
+/// [cannot be a segment](is_path_segment_name) is escaped twice, and then names no object.
+pub fn url_segment(name: &str) -> std::borrow::Cow<'_, str> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte);
+    if matches!(name, "." | "..") {
+        return "%252E".repeat(name.len()).into();
+    }
+    if name.bytes().all(is_plain) {
+        return name.into();
+    }
+    let escape = |byte: u8| match byte {
+        b'/' => "%252F".to_owned(),
+        _ if is_plain(byte) => char::from(byte).to_string(),
+        _ => format!("%{byte:02X}"),
+    };
+    name.bytes().map(escape).collect::<String>().into()
+}
+
 /// A name that becomes one segment of a path: no `/`, no `%`, not `.` or `..`.
 pub fn is_path_segment_name(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
@@ -374,5 +392,11 @@ mod tests {
             ["prefix part must be no more than 253 bytes", "name part must be no more than 63 bytes"]
         );
         assert_eq!(is_dns1123_subdomain(&long), ["must be no more than 253 characters"]);
+    }
+
+    #[test]
+    fn url_segments_cannot_end_the_path_or_leave_it() {
+        let escaped = ["system:web-0.a", "a?b#c é", "../x", "..", "%2F"].map(url_segment);
+        assert_eq!(escaped, ["system:web-0.a", "a%3Fb%23c%20%C3%A9", "..%252Fx", "%252E%252E", "%252F"]);
     }
 }

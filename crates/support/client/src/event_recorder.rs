@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use isopod_api::names::url_segment;
 use isopod_backoff::Backoff;
 use isopod_metrics::Target;
 use jiff::Timestamp;
@@ -322,7 +323,7 @@ async fn send(
     request: impl Fn(&Request) -> Result<http::Request<Vec<u8>>, kube::core::request::Error>,
 ) -> Result<(), kube::Error> {
     let namespace = event.metadata.namespace.as_deref().unwrap_or("default");
-    let events = Request::new(Event::url_path(&(), Some(namespace)));
+    let events = Request::new(Event::url_path(&(), Some(&url_segment(namespace))));
     with_retries(|| async {
         let request = request(&events).map_err(kube::Error::BuildRequest)?;
         client.request_text(request).await.map(drop)

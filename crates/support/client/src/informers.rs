@@ -4,6 +4,7 @@
 //! another identity has a factory of its own, which [borrows](Informers::borrowing) the informers of those resources
 //! that its identity may read anyway.
 
+use isopod_api::names::url_segment;
 use std::any::{Any, TypeId};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -133,7 +134,7 @@ impl Informers {
     {
         let scope = Scope { namespace: Some(namespace.to_owned()), ..scope };
         self.shared(String::new(), scope, |client, scope, stop| {
-            Informer::spawn(scope.watch(client, K::url_path(&(), Some(namespace))), slim, stop)
+            Informer::spawn(scope.watch(client, K::url_path(&(), Some(&url_segment(namespace)))), slim, stop)
         })
     }
 

@@ -66,6 +66,7 @@
 //! # }
 //! ```
 
+mod api;
 pub mod api_error;
 pub mod clock;
 pub mod connect;
@@ -94,6 +95,7 @@ mod user_agent;
 pub mod workqueue;
 mod workqueue_metrics;
 
+pub use api::Api;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use connect::{
     from_config, from_kubeconfig, from_kubeconfig_as, from_kubeconfig_at, from_tls, load_kubeconfig,

@@ -1,11 +1,11 @@
 //! Requests and stores a node's certificates, for the kubelet and for an agent that joins before its kubelet runs.
 
+use crate::Api;
 use isopod_api::keys::PREVIOUS_CERTIFICATE;
 use isopod_backoff::Backoff;
 use isopod_pki::{Identity, Leaf, possession};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestSpec};
-use kube::Api;
 use kube::api::{ObjectMeta, PostParams};
 use std::path::Path;
 use std::time::Duration;

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use http::HeaderMap;
 use isopod_api::identity::{GROUP_AUTHENTICATED, UserInfo};
+use isopod_client::Api;
 use isopod_pki::tls::ClientTrust;
 use isopod_pki::x509::{Certificate, X509Error};
 use jiff::Timestamp;
@@ -14,7 +15,6 @@ use k8s_openapi::api::authorization::v1::{
     NonResourceAttributes, ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
 };
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 use kube::api::PostParams;
 use rustls_pki_types::CertificateDer;
 use sha2::{Digest, Sha256};

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use isopod_apiserver_core::bootstrap_token::{EXTRA_KEY, credential_id};
+use isopod_client::Api;
 use isopod_client::Store;
 use isopod_controller_manager_core::bootstrap_token::NAMESPACE;
 use isopod_controller_manager_core::certificate::Subject;
@@ -12,7 +13,6 @@ use isopod_controller_manager_core::certificate_requester::{
 };
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::core::v1::{Node, Secret};
-use kube::Api;
 
 use crate::CertificateSigner;
 use crate::context::Context;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use isopod_client::{Change, ObjectKey, Store};
+use isopod_client::{Api, Change, ObjectKey, Store};
 use isopod_controller_manager_core::certificate::{
     self, ApprovableCsr, approved, denied, failed, judge, kept_until, life, recognise, wants_signature,
 };
@@ -17,7 +17,6 @@ use k8s_openapi::api::authorization::v1::{ResourceAttributes, SubjectAccessRevie
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::Api;
 use kube::api::PostParams;
 use tracing::{info, warn};
 

@@ -11,12 +11,11 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use isopod_client::{Clock, SystemClock, Watch};
+use isopod_client::{Api, Clock, SystemClock, Watch};
 use isopod_virtual_ip::Link;
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
-use kube::Api;
 use kube::api::{ListParams, PostParams};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};

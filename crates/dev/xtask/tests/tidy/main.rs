@@ -16,6 +16,7 @@ mod modules;
 mod places;
 mod printing;
 mod targets;
+mod urls;
 mod words;
 
 use std::collections::BTreeSet;

@@ -9,6 +9,7 @@ use super::settings::{self, NodeSettings};
 use super::{arguments, resources};
 use anyhow::{Context, Result, ensure};
 use clap::{Args, Subcommand};
+use isopod_api::names::url_segment;
 use isopod_installation::directories::DATA_DIR;
 use isopod_local_cluster::{Client, NODE_BINARY, Name, NodeSpec, Role, StateDir, StopMode};
 use isopod_rootless::enter_for_local_clusters;
@@ -232,7 +233,10 @@ async fn delete_node_object(client: &kube::Client, name: &Name) -> Result<()> {
     let retried = async {
         loop {
             match client
-                .request_text(http::Request::delete(format!("/api/v1/nodes/{name}")).body(Vec::new())?)
+                .request_text(
+                    http::Request::delete(format!("/api/v1/nodes/{}", url_segment(&name.to_string())))
+                        .body(Vec::new())?,
+                )
                 .await
             {
                 Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),

@@ -1,6 +1,7 @@
 //! What it takes for a started cluster to be usable, as conditions to poll. Each fails with what is still missing.
 
 use anyhow::{Context, Result, bail, ensure};
+use isopod_api::names::url_segment;
 use isopod_installation::admin;
 use isopod_local_cluster::Name;
 use jiff::Timestamp;
@@ -25,14 +26,17 @@ pub(super) async fn object(client: &kube::Client, path: &str) -> Result<Value> {
 
 /// The node has registered.
 pub(super) async fn registered(client: &kube::Client, name: &Name) -> Result<Value> {
-    object(client, &format!("/api/v1/nodes/{name}")).await
+    object(client, &format!("/api/v1/nodes/{}", url_segment(&name.to_string()))).await
 }
 
 /// The node is Ready. That condition outlives a stop, so a node that ran before must also have renewed its lease since
 /// it was `restarted`.
 pub(super) async fn node(client: &kube::Client, name: &Name, restarted: Option<Timestamp>) -> Result<()> {
     if let Some(restarted) = restarted {
-        let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{name}");
+        let path = format!(
+            "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{}",
+            url_segment(&name.to_string())
+        );
         let lease = object(client, &path).await?;
         let renewed = lease["spec"]["renewTime"].as_str().and_then(|time| time.parse::<Timestamp>().ok());
         ensure!(renewed >= Some(restarted), "its kubelet has not renewed its lease");
@@ -42,13 +46,18 @@ pub(super) async fn node(client: &kube::Client, name: &Name, restarted: Option<T
 
 /// The API server reaches the node's kubelet and trusts its certificate, as logs and exec require.
 pub(super) async fn kubelet(client: &kube::Client, name: &Name) -> Result<()> {
-    let request = http::Request::get(format!("/api/v1/nodes/{name}/proxy/healthz/ping")).body(Vec::new())?;
+    let request =
+        http::Request::get(format!("/api/v1/nodes/{}/proxy/healthz/ping", url_segment(&name.to_string())))
+            .body(Vec::new())?;
     Ok(client.request_text(request).await.map(drop)?)
 }
 
 /// The last of `count` simulated nodes is Ready, and so are the others.
 pub(super) async fn fake_nodes(client: &kube::Client, count: u32) -> Result<()> {
-    check_condition(&object(client, &format!("/api/v1/nodes/fake-node-{}", count - 1)).await?)?;
+    check_condition(
+        &object(client, &format!("/api/v1/nodes/{}", url_segment(&format!("fake-node-{}", count - 1))))
+            .await?,
+    )?;
     let list = object(client, "/api/v1/nodes?labelSelector=type%3Dkwok").await?;
     let nodes = list["items"].as_array().into_iter().flatten();
     let ready = nodes.filter(|node| check_condition(node).is_ok()).count();

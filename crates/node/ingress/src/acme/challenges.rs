@@ -4,8 +4,8 @@
 //! that it lacks is routed as usual, perhaps to the solver of cert-manager.
 
 use super::NAMESPACE;
+use isopod_client::Api;
 use k8s_openapi::api::core::v1::ConfigMap;
-use kube::Api;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::runtime::Handle;

@@ -9,10 +9,10 @@
 use super::{NAME, NAMESPACE, challenges};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use isopod_client::Api;
 use isopod_client::api_error::has_code;
 use isopod_ingress_core::acme::schedule::{FAILURES, Failure};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
-use kube::Api;
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared, join_all};
+use isopod_client::Api;
 use isopod_cri::Reference;
 use isopod_cri::v1::AuthConfig;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
-use kube::Api;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use isopod_client::Api;
 use isopod_kubelet_core::csi::exceeds_attach_limit;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
-use kube::Api;
 use tokio_util::sync::CancellationToken;
 
 use super::driver::Driver;

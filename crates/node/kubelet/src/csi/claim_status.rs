@@ -1,13 +1,13 @@
 //! Reports the node's part of a volume expansion in the PVC's status and in events, as upstream does.
 
 use isopod_api::{Value, json};
+use isopod_client::Api;
 use isopod_client::EventType;
 use isopod_kubelet_core::csi::{Growth, target_size};
 use k8s_openapi::api::core::v1::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition, Pod,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 
 use super::{Context, Error};

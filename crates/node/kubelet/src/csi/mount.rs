@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use isopod_kubelet_core::csi;
 use isopod_kubelet_core::selinux::mount_context;
 
+use isopod_client::Api;
 use isopod_plugin_api::csi::{
     Capability, Empty, NODE_PUBLISH_VOLUME, NODE_STAGE_VOLUME, NodePublishVolumeRequest,
     NodeStageVolumeRequest,
@@ -18,7 +19,6 @@ use k8s_openapi::api::core::v1::{
     CSIVolumeSource, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, SecretReference,
 };
 use k8s_openapi::api::storage::v1::CSIDriver;
-use kube::Api;
 use nix::fcntl::OFlag;
 use tokio_util::sync::CancellationToken;
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use isopod_client::Api;
 use isopod_plugin_api::csi::{
     AccessMode, AccessType, Capability, Empty, Mode, MountVolume, VolumeCapability,
 };
 use k8s_openapi::api::core::v1::{Secret, SecretReference};
-use kube::Api;
 
 use super::Context;
 use super::Error;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_client::Api;
 use isopod_client::recovery::{self, Remedy};
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, OwnerReference};
-use kube::Api;
 use kube::api::PostParams;
 use tokio::sync::Notify;
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use isopod_api::json;
 use isopod_api::keys::LOCAL_VOLUMES;
 use isopod_backoff::Backoff;
+use isopod_client::Api;
 use k8s_openapi::api::core::v1::{Node, NodeSpec, Taint};
-use kube::Api;
 use kube::api::{Patch, PatchParams, PostParams};
 
 use super::facts;

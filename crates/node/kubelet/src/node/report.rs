@@ -10,6 +10,7 @@ use isopod_api::release::Gate;
 use isopod_api::release::changes::kubelet::NODE_REPORTS_USER_NAMESPACE;
 use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
+use isopod_client::Api;
 use isopod_cri::v1;
 use isopod_rules::node::reports_ready;
 use jiff::{SignedDuration, Timestamp};
@@ -18,7 +19,6 @@ use k8s_openapi::api::core::v1::{
     NodeRuntimeHandlerFeatures, NodeStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 use tokio::sync::Notify;
 

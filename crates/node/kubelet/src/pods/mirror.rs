@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use isopod_client::Api;
 use isopod_rules::pod::{MIRROR, is_mirror};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::Api;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 
 use crate::api_outage::log_api_failure;

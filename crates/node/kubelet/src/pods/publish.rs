@@ -8,10 +8,10 @@ use isopod_api::object::value_of;
 use isopod_api::patch::replacing_list;
 use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
+use isopod_client::Api;
 use isopod_kubelet_core::conditions::{RESIZE, is_kubelets};
 use isopod_rules::pod::is_terminal_phase;
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
-use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use tokio::sync::watch;
 

@@ -238,7 +238,7 @@ async fn runtime_handler(kubelet: &Kubelet, pod: &Pod) -> Result<String, CreateS
     let Some(name) = spec::of(pod).runtime_class_name.as_deref().filter(|n| !n.is_empty()) else {
         return Ok(String::new());
     };
-    let api: kube::Api<RuntimeClass> = kube::Api::all(kubelet.client.clone());
+    let api: isopod_client::Api<RuntimeClass> = isopod_client::Api::all(kubelet.client.clone());
     let class = api
         .get(name)
         .await

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_backoff::Backoff;
-use isopod_client::{Clock, Watch};
+use isopod_client::{Api, Clock, Watch};
 use isopod_kubelet_core::spec;
 use isopod_pki::key::{KeyError, KeyType, PrivateKey};
 use jiff::{SignedDuration, Timestamp};
@@ -16,7 +16,6 @@ use k8s_openapi::api::certificates::v1beta1::{PodCertificateRequestSpec, PodCert
 use k8s_openapi::api::core::v1::{Node, Pod, PodCertificateProjection, ServiceAccount};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::{ByteString, Resource};
-use kube::Api;
 use kube::api::PostParams;
 use rand::Rng;
 use tokio::sync::watch;

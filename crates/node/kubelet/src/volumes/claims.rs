@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
+use isopod_client::Api;
 use isopod_kubelet_core::{spec, volumes};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod};
-use kube::Api;
 use tokio_util::sync::CancellationToken;
 
 use super::Context;

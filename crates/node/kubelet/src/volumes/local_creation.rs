@@ -7,9 +7,9 @@
 use isopod_api::json;
 use isopod_api::keys::DIRECTORY_CREATED;
 use isopod_api::local_directory::{DirectoryState, is_reported};
+use isopod_client::Api;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kube::Api;
 use kube::api::{Patch, PatchParams};
 
 use crate::csi;

@@ -1,5 +1,6 @@
 //! Decodes the events of a [`ListWatch`] into typed objects, for callers that need no informer's store.
 
+use isopod_api::names::url_segment;
 use kube::Resource;
 use serde::de::DeserializeOwned;
 
@@ -29,7 +30,8 @@ impl<K: Resource<DynamicType = ()> + DeserializeOwned> Watch<K> {
     }
 
     fn new(client: kube::Client, namespace: Option<&str>, selectors: Selectors) -> Self {
-        let documents = ListWatch::new(client, K::url_path(&(), namespace), selectors);
+        let documents =
+            ListWatch::new(client, K::url_path(&(), namespace.map(url_segment).as_deref()), selectors);
         Self { documents, listed: None }
     }
 

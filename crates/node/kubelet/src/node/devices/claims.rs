@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use isopod_client::Api;
 use isopod_plugin_api::dra::{Claim, ClaimsRequest, PrepareResponse, UnprepareResponse};
 use isopod_rules::devices::{
     allocation, claim_name, claims_of, extended_claim, is_made_for, is_reserved_for,
 };
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use kube::Api;
 use tokio::sync::watch;
 
 use super::Context;

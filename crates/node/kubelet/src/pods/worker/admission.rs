@@ -80,7 +80,7 @@ impl Worker {
         pods.wait_released(&leaving, WAIT).await;
         let mut node = self.kubelet.node();
         if refusal.is_affinity() && !self.shared.is_static {
-            let nodes: kube::Api<Node> = kube::Api::all(self.kubelet.client.clone());
+            let nodes: isopod_client::Api<Node> = isopod_client::Api::all(self.kubelet.client.clone());
             if let Ok(Ok(fresh)) = tokio::time::timeout(WAIT, nodes.get(&self.kubelet.config.node_name)).await
             {
                 node = Arc::new(fresh);
