@@ -122,6 +122,29 @@ pub fn authority(pki: &Path) -> Result<Option<String>, Error> {
     Ok(Some(hash.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()))
 }
 
+/// Fails if a CA, `sa.key` or the encryption configuration of a PKI directory is damaged. Missing files are skipped.
+///
+/// # Errors
+/// The error names the file.
+pub fn check_keys(pki: &Path) -> Result<(), isopod_pki::Error> {
+    for stem in ["client-ca", "serving-ca", "etcd/ca", "front-proxy-ca"] {
+        let [certificate, key] = ["crt", "key"].map(|extension| pki.join(format!("{stem}.{extension}")));
+        if certificate.exists() && key.exists() {
+            isopod_pki::Authority::from_files(&certificate, &key)?;
+        }
+    }
+    let check = |name: &str, is_valid: fn(&[u8]) -> bool| match std::fs::read(pki.join(name)) {
+        Ok(bytes) if !is_valid(&bytes) => {
+            Err(isopod_pki::Error::Corrupt { path: pki.join(name), reason: "it has no valid key".to_owned() })
+        }
+        _ => Ok(()),
+    };
+    check("sa.key", |bytes| isopod_pki::key::PrivateKey::from_pem(bytes).is_ok())?;
+    check("encryption-config.yaml", |bytes| {
+        yaml::from_slice::<serde_json::Value>(bytes).is_ok_and(|file| file["resources"].is_array())
+    })
+}
+
 /// The server that a snapshot is taken from.
 #[derive(Debug, Clone)]
 pub struct Owner {
@@ -177,6 +200,8 @@ impl Owner {
             })?;
             Ok(text.into_owned())
         };
+        // Retention would otherwise replace the last snapshots that have the keys.
+        check_keys(&self.pki)?;
         let keys = Keys {
             bundle: Bundle::read(&self.pki, self.settings.clone())?,
             encryption_provider_config: self.encryption_provider_config.as_ref().map(read).transpose()?,

@@ -23,7 +23,7 @@ pub mod socket;
 mod take;
 
 pub use error::Error;
-pub use keys::{Owner, Protection, authority, read_passphrase};
+pub use keys::{Owner, Protection, authority, check_keys, read_passphrase};
 pub use name::{Name, SUFFIX, check_label};
 pub use place::{ListedFile, PartialFile, SnapshotLocation, default_directory};
 pub use restore::{Origin, Request, RestoreOutcome, SnapshotFile, refuse_unfinished, restore};

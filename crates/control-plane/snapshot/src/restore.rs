@@ -44,6 +44,8 @@ pub struct RestoreOutcome {
     pub aside: Option<PathBuf>,
     /// Whether keys were restored.
     pub keys: bool,
+    /// What is wrong with the snapshot's keys. The server keeps its own if they are intact, and of the same CAs.
+    pub damaged_keys: Option<String>,
     /// Whether the server had other CAs.
     pub replaced_cas: bool,
     /// The path of the encryption configuration that the server was started with.
@@ -105,13 +107,24 @@ impl SnapshotFile {
 pub fn restore(request: &Request<'_>) -> Result<RestoreOutcome, Error> {
     let (data_dir, snapshot) = (request.data_dir, request.snapshot.notes.as_ref());
     let pki = data_dir.join("pki");
-    let keys = keys(request, &pki)?;
+    let mut keys = keys(request, &pki)?;
     let old_ca = keys::authority(&pki).unwrap_or_default();
-    let replaced_cas =
-        keys.is_some() && old_ca.zip(snapshot).is_some_and(|(old, notes)| old != notes.about.authority);
+    let replaced_cas = keys.is_some()
+        && old_ca.as_ref().zip(snapshot).is_some_and(|(old, notes)| *old != notes.about.authority);
     let aside = StagingDirectory::new(data_dir)?;
-    let outcome =
-        make(request, keys.as_ref(), &aside).and_then(|()| exchange(request, &aside, keys.is_some()));
+    let mut damaged_keys = None;
+    let outcome = make(request, keys.as_ref(), &aside).and_then(|()| {
+        let staged = aside.path("pki");
+        let name =
+            |error: isopod_pki::Error| error.to_string().replace(&format!("{}/", staged.display()), "");
+        damaged_keys = keys::check_keys(&staged).err().map(name);
+        let has_own = old_ca.is_some() && !replaced_cas && isopod_pki::missing_keys(&pki).is_empty();
+        if damaged_keys.is_some() && has_own && keys::check_keys(&pki).is_ok() {
+            keys = None;
+            std::fs::remove_dir_all(&staged).map_err(error::file("remove", &staged))?;
+        }
+        exchange(request, &aside, keys.is_some())
+    });
     if outcome.is_err() {
         aside.remove_unless_swapped(data_dir);
     }
@@ -127,6 +140,7 @@ pub fn restore(request: &Request<'_>) -> Result<RestoreOutcome, Error> {
     Ok(RestoreOutcome {
         aside: aside.finish()?,
         keys: keys.is_some(),
+        damaged_keys,
         replaced_cas,
         encryption_provider_config,
         clustered: request.settings.exists(),

@@ -67,3 +67,28 @@ fn a_store_whose_disk_is_not_mounted_is_not_replaced_by_an_empty_one() -> Result
     cluster.terminate()?;
     shell(&cluster, "umount etcd")
 }
+
+#[test]
+fn a_replaced_store_and_an_emptied_key_are_reported_and_no_snapshot_stores_that_key() -> Result<()> {
+    sandbox!();
+    let mut cluster = on_own_disk()?;
+    let isopod = |cluster: &Cluster, words: &[&str]| run(&mut cluster.isopod_command(words, &[]), None);
+    let reports = |cluster: &Cluster, cause: &str| {
+        let status = run(&mut cluster.isopod_command(&["status"], &["--timeout-seconds=60"]), None)?;
+        ensure!(status.ok == cause.is_empty() && status.out.contains(cause), "{status:?}");
+        Ok(())
+    };
+    shell(&cluster, "cp -a etcd ../copy; mount --bind ../copy etcd")?;
+    reports(&cluster, "no longer has the WAL")?;
+    shell(&cluster, "umount etcd")?;
+    for key in ["sa.key", "encryption-config.yaml", "etcd/ca.key"] {
+        shell(&cluster, &format!("cp pki/{key} ../key; : > pki/{key}"))?;
+        reports(&cluster, &format!("{key} is corrupt"))?;
+        let saved = isopod(&cluster, &["snapshot", "save"])?;
+        ensure!(!saved.ok && saved.err.contains(key), "{saved:?}");
+        shell(&cluster, &format!("cp ../key pki/{key}"))?;
+    }
+    reports(&cluster, "")?;
+    cluster.terminate()?;
+    shell(&cluster, "umount etcd")
+}

@@ -91,6 +91,15 @@ fn pool_addresses_serve_the_same_port_and_fail_over_even_without_the_api() -> Re
         "node.kubernetes.io/exclude-from-external-load-balancers-",
     ])?;
 
+    // A node's link gets another hardware address.
+    for (host, mac) in hosts.iter().zip(["02:00:00:00:77:01", "02:00:00:00:77:02"]) {
+        run_ok(host.command("ip").args(["link", "set", "eth0", "address", mac]))?;
+    }
+    for host in [&client, &cluster.host].into_iter().chain(&hosts) {
+        run_ok(host.command("ip").args(["neighbour", "flush", "dev", "eth0"]))?;
+    }
+    served_by(&client, LOCAL[0], None)?;
+
     for (round, address) in [LOCAL[0], LOCAL[1], LOCAL[0]].into_iter().enumerate() {
         if round == 2 {
             cluster.kill()?;

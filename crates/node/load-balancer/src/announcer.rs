@@ -57,11 +57,16 @@ impl Announcer {
         let (address, node) = (self.address, &self.config.node_name);
         let node_ip = self.config.node_ips.iter().find(|ip| ip.is_ipv4() == address.is_ipv4());
         let node_ip = node_ip.or(self.config.node_ips.first()).ok_or(Error::NoSubnet)?;
-        let responder = Responder::open(Link::open(address, *node_ip)?)?;
+        let open = || Responder::open(Link::open(address, *node_ip)?);
+        let mut responder = open()?;
         // By the address too, so that the addresses spread over the nodes.
         let stagger = STAGGER_MAX * (fnv32a(format!("{address} {node}").as_bytes()) % 251) / 250;
         let mut election = Election::new(responder.link.mac(), stagger, Instant::now());
         loop {
+            if responder.is_outdated() {
+                responder = open()?;
+                election = Election::new(responder.link.mac(), stagger, Instant::now());
+            }
             let (held, foreign) = (election.holds(), election.foreign_holder());
             tokio::select! {
                 () = withdrawn(service) => {

@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 
 /// Backoff after a failure to restore the rules.
 const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const RETRY_MAX: Duration = Duration::from_secs(4);
 
 /// Configuration of the pod network.
 #[derive(Debug, Clone)]
@@ -243,8 +243,9 @@ impl Network {
             let (dead, had_udp) = {
                 let addresses = self.addresses();
                 let gone = addresses.leases().values().filter(|lease| !live.contains(&lease.sandbox_id));
-                let dead: BTreeSet<String> = gone.clone().map(|lease| lease.sandbox_id.clone()).collect();
-                (dead, gone.clone().any(udp::has_ports))
+                let dead: BTreeSet<String> = gone.map(|lease| lease.sandbox_id.clone()).collect();
+                // Those of live sandboxes too, whose flows may have begun while the rules were missing.
+                (dead, addresses.leases().values().any(udp::has_ports))
             };
             for id in &dead {
                 tracing::info!(sandbox = %id, "releasing IP addresses of a removed sandbox");

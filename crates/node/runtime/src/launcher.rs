@@ -5,6 +5,7 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
+use std::time::Duration;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 use parking_lot::Mutex;
@@ -19,6 +20,8 @@ use crate::runtime::Config;
 use crate::sealed_binary::SealedBinary;
 use crate::shim::protocol::{Ready, SETUP, Setup, send};
 
+/// After a launch has taken this long, the next ones get a new parent.
+const PARENT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Size limit of a shim's startup response.
 const RESPONSE_BYTES_MAX: u64 = 64 * 1024;
 
@@ -64,9 +67,14 @@ pub(crate) struct Launcher(Mutex<Option<Arc<Parent>>>);
 impl Launcher {
     /// Starts the shim of a new sandbox, and waits until it is ready.
     pub(crate) async fn launch(&self, config: &Config, setup: &Setup) -> Result<Ready, Error> {
-        tokio::time::timeout(START_TIMEOUT, self.fork(config, setup)).await.unwrap_or_else(|_| {
-            // The parent may be what is stuck, so the next launch gets a new one.
-            self.release();
+        let mut forked = std::pin::pin!(self.fork(config, setup));
+        if let Ok(ready) = tokio::time::timeout(PARENT_TIMEOUT, &mut forked).await {
+            return ready;
+        }
+        tracing::warn!("a shim is slow to start: replacing the parent of the shims, which may be stuck");
+        self.release();
+        let ready = tokio::time::timeout(START_TIMEOUT - PARENT_TIMEOUT, forked).await;
+        ready.unwrap_or_else(|_| {
             Err(Error::Timeout(format!("the shim was not ready within {START_TIMEOUT:?}")))
         })
     }

@@ -33,11 +33,19 @@ pub fn require_stopped(data_dir: &Path) -> Result<()> {
 /// Makes a plain `isopod up` start the restored cluster, and returns the lines to print.
 pub fn prepare_start(data_dir: &Path, done: &RestoreOutcome, has_volumes: bool) -> Result<Vec<String>> {
     let mut lines = Vec::new();
-    lines.extend(
-        done.aside.iter().map(|aside| format!("the previous store was moved to {}", aside.display())),
-    );
+    lines.extend(done.aside.iter().map(|aside| {
+        format!(
+            "the previous store{} moved to {}",
+            if aside.join("pki").exists() { " and keys were" } else { " was" },
+            aside.display()
+        )
+    }));
     if done.keys {
         lines.push("the cluster's CAs and keys were restored from the snapshot".to_owned());
+    }
+    if let Some(error) = &done.damaged_keys {
+        let outcome = if done.keys { "they were restored all the same" } else { "this server keeps its own" };
+        lines.push(format!("warning: the snapshot's keys are damaged, and {outcome} ({error})"));
     }
     if done.replaced_cas {
         lines.push(format!("warning: this server had other CAs, as after a rotation: {REVIVED_CAS}"));

@@ -187,7 +187,7 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
         format!("nodes are not Ready ({names}): run `isopod status` on them, or `kubectl describe node`")
     }));
     for (condition, remedy) in [
-        ("DiskPressure", "free disk space"),
+        ("DiskPressure", "free disk space or inodes"),
         ("MemoryPressure", "free memory"),
         ("PIDPressure", "stop processes"),
     ] {

@@ -67,7 +67,8 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
             // A process that is starting has not created its files yet.
             let has_started = report.api.error.is_none();
             if let Some(process) = report.process.as_mut().filter(|_| has_started) {
-                process.lost_files = LostFiles::of(directories, &role, report.network.traffic.is_some());
+                process.lost_files =
+                    LostFiles::of(directories, &role, process.pid, report.network.traffic.is_some());
             }
             (report.volumes, report.virtual_ips, report.snapshots, report.backups, report.acme_failures) =
                 data;

@@ -44,6 +44,13 @@ impl Responder {
         Ok(Self { link, socket, _membership })
     }
 
+    /// Whether the interface has got another hardware address since it was opened, as when it joins a bond.
+    pub fn is_outdated(&self) -> bool {
+        let bound =
+            nix::sys::socket::getsockname::<nix::sys::socket::SockaddrStorage>(self.socket.as_raw_fd());
+        bound.ok().and_then(|bound| bound.as_link_addr()?.addr()).is_some_and(|mac| mac != self.link.mac())
+    }
+
     /// The next frame that another machine sends about the address. It is safe to cancel.
     pub async fn next(&self) -> Result<Heard, Error> {
         let mut frame = [0; FRAME_BYTES];

@@ -87,6 +87,14 @@ fn clones_and_snapshots_have_the_files_of_their_moment_on_any_node() -> Result<(
     )?;
     await_text(&it, "get events -n other", "\"morning\" is not ready")?;
 
+    start(
+        "other",
+        "query",
+        &it.server,
+        &json!({"apiGroup": GROUP, "kind": "VolumeSnapshot", "name": "?watch=true"}),
+    )?;
+    await_text(&it, "get events -n other", "\"?watch=true\" does not exist")?;
+
     it.kubectl("delete namespace shop other --timeout=150s")?;
     until("all copies are removed", TIMEOUT, || {
         let left = [directories(&it.cluster.data_dir()), directories(&agent.directory.join("data"))].concat();
@@ -96,4 +104,23 @@ fn clones_and_snapshots_have_the_files_of_their_moment_on_any_node() -> Result<(
         );
         Ok(())
     })
+}
+
+#[test]
+fn a_snapshot_is_not_ready_while_its_node_is_deleted() -> Result<()> {
+    sandbox!();
+    let mut it = Fixture::new()?;
+    let mut agent = it.agent()?;
+    it.cluster.apply(&definitions().to_string())?;
+    it.fill("shop", "db", Some(AGENT))?;
+    let snapshot = json!({"apiVersion": format!("{GROUP}/v1"), "kind": "VolumeSnapshot",
+        "metadata": {"name": "morning", "namespace": "shop"}, "spec": {"source": {"persistentVolumeClaimName": "data-db-0"}}});
+    until("the snapshot API is served", TIMEOUT, || it.cluster.apply(&snapshot.to_string()))?;
+    let status =
+        "get volumesnapshot -n shop morning -o jsonpath={.status.readyToUse},{.status.error.message}";
+    await_text(&it, status, "true,")?;
+    ensure!(it.must(&format!("volume move --from {AGENT}"))?.contains("VolumeSnapshots stay on agent-1"));
+    agent.kill();
+    it.kubectl(&format!("delete node {AGENT}"))?;
+    await_text(&it, status, "false,node agent-1, which has the snapshot, is deleted")
 }

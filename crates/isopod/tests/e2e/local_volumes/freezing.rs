@@ -35,6 +35,11 @@ fn velero_hooks_run_around_the_capture_and_a_failed_one_makes_the_backup_partial
     until("the failure is only a warning", TIMEOUT, || {
         ensure!(it.must(&create)?.contains("warning: the pre hook"));
         Ok(())
+    })?;
+    it.kubectl("annotate pod -n shop db-0 pre.hook.backup.velero.io/container=\x1b[31mred")?;
+    until("the container's name is printed without its escape", TIMEOUT, || {
+        ensure!(it.must(&create)?.contains("container  [31mred is not running"));
+        Ok(())
     })
 }
 

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 /// Changes within this time are handled together. It also limits a contest with a program that keeps undoing them.
 const SETTLE: Duration = Duration::from_millis(200);
-/// Backoff after a failure.
+/// Backoff after a failure. The network is back within 5 s of the end of its cause.
 const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+const RETRY_MAX: Duration = Duration::from_secs(4);
 
 impl Network {
     /// Restores the pod network's links, addresses, routes and sysctls whenever they are removed.

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::try_join;
 use isopod_api::json;
+use isopod_api::local_directory::DirectoryState;
 use isopod_backoff::Exponential;
 use isopod_client::api_error::{has_code, is_conflict};
 use isopod_client::{Api, Change, Clock, ObjectKey, Store};
@@ -168,7 +169,11 @@ impl Mover<'_> {
         for name in self.names(found) {
             let volume = self.volumes.get(name).await?;
             let is_there = self.nodes.find("", &found.from).is_some_and(|node| is_on(&volume, &node));
-            let why = if !is_built_in(&volume) || !is_there || !self.node(&found.from).has(name).await? {
+            let is_unused = DirectoryState::of(&volume) == Some(DirectoryState::Pending);
+            let why = if !is_built_in(&volume)
+                || !is_there
+                || !is_unused && !self.node(&found.from).has(name).await?
+            {
                 format!("node {} does not have volume {name}", found.from)
             } else if self.node(&found.to).has(name).await? {
                 format!(
@@ -190,11 +195,19 @@ impl Mover<'_> {
 
     async fn copy_and_switch(&self, found: &Move) -> Result<(), Failure> {
         let (sent_bytes, mut copies) = (Arc::new(AtomicU64::new(0)), Vec::new());
+        // A volume that no pod has mounted has nothing to copy.
+        let mut unused = Vec::new();
         for name in self.names(found) {
+            let volume = self.volumes.get(name).await?;
+            if DirectoryState::of(&volume) == Some(DirectoryState::Pending)
+                && !self.node(&found.from).has(name).await?
+            {
+                unused.push(name);
+                continue;
+            }
             let [from, to] = [&found.from, &found.to]
                 .map(|node| Directory { node: self.node(node), name: name.to_owned() });
-            let transfer =
-                Transfer::new(from, to, capacity_bytes(&self.volumes.get(name).await?), sent_bytes.clone());
+            let transfer = Transfer::new(from, to, capacity_bytes(&volume), sent_bytes.clone());
             copies.push(Verified { transfer, hashes: Default::default() });
         }
         tokio::select! {
@@ -212,6 +225,11 @@ impl Mover<'_> {
         }
         let pods = self.delete_pods(found).await?;
         self.await_end(&pods).await?;
+        for name in unused {
+            if self.node(&found.from).has(name).await? {
+                return Err(Failure(format!("a pod has begun to use volume {name}: try again")));
+            }
+        }
         for copy in &mut copies {
             let writers = Writers::Ending { seconds_max: STOP_MARGIN_SECONDS };
             if !copy.transfer.pass(writers, true).await? || !copy.compare().await? {
