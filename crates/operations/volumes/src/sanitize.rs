@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 
+use isopod_api::keys::COPYING_FINALIZER;
 use isopod_rules::volumes::SELECTED_NODE;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
@@ -113,8 +114,8 @@ fn is_left_out(line: &Line) -> bool {
 /// Whether a controller of the cluster adds the finalizer again when it is needed.
 fn is_built_in(finalizer: &str) -> bool {
     let domain = finalizer.split_once('/').unwrap_or_default().0;
-    ["orphan", "foregroundDeletion"].contains(&finalizer)
-        || ["kubernetes.io", "isopod.io"].iter().any(|own| domain.ends_with(own))
+    ["orphan", "foregroundDeletion", COPYING_FINALIZER].contains(&finalizer)
+        || domain.ends_with("kubernetes.io")
 }
 
 /// Only what identifies and describes an object.

@@ -66,7 +66,7 @@ const ALLOWED: &[(&str, &str)] = &[
          noNewPrivileges oomScoreAdj process rootfsPropagation seccomp selinuxLabel User",
     ),
     ("verbose CRI status", "info"),
-    ("Helm's record of a release", "manifest owner release"),
+    ("Helm's record of a release", "manifest"),
     ("the snapshot API", "snapshotHandle volumeSnapshotRef"),
     ("k3s", "chart K3S_CONFIG_FILE"),
     ("kube-proxy's health response", "nodeEligible"),

@@ -67,8 +67,7 @@ impl Manifest {
     pub(super) fn add_nodes(&mut self, nodes: &[Node]) {
         let is_set = |key: &str| {
             let domain = key.split_once('/').unwrap_or_default().0;
-            !["kubernetes.io", "beta.kubernetes.io", "node.kubernetes.io", "isopod.io", "isopod.dev"]
-                .contains(&domain)
+            !["kubernetes.io", "beta.kubernetes.io", "node.kubernetes.io"].contains(&domain)
         };
         for node in nodes {
             let labels = node
