@@ -99,7 +99,14 @@ impl ReadBackend for Backend {
         }
         let files = self.noted("list", kind.dirname(), self.store.list(kind.dirname()))?;
         let parsed = |(name, size): (String, u64)| Some((name.parse().ok()?, size.try_into().ok()?));
-        Ok(files.into_iter().filter_map(parsed).collect())
+        let mut files: Vec<(Id, u32)> = files.into_iter().filter_map(parsed).collect();
+        if kind == FileType::Key {
+            // The library gives up at the first key that it cannot parse.
+            files.retain(|(id, _)| {
+                self.read_full(kind, id).is_ok_and(|content| crate::keys::hash(&content) == *id)
+            });
+        }
+        Ok(files)
     }
 
     fn read_full(&self, kind: FileType, id: &Id) -> RusticResult<Bytes> {

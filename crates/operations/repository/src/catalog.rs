@@ -12,11 +12,14 @@ pub(crate) const OWN_TAG: &str = "isopod";
 pub(crate) const BACKUP_TAG: &str = "backup=";
 /// On the snapshot of the cluster: the number of volumes that the backup should have, and the rest of its [`Description`].
 const VOLUMES_TAG: &str = "volumes=";
+const MISSING_TAG: &str = "missing=";
 const SKIPPED_TAG: &str = "skipped=";
 const NAMESPACE_TAG: &str = "namespace=";
 const CLUSTER_TAG: &str = "cluster=";
 const CLUSTER_NAME_TAG: &str = "cluster-name=";
 const CA_TAG: &str = "ca=";
+/// On a snapshot from which `restic repair snapshots` has cut lost data.
+const REPAIRED_TAG: &str = "repaired";
 /// The path of a draft's snapshot begins with it, so that restic's `--path` does not select a draft.
 pub(crate) const DRAFTS: &str = "/incomplete";
 
@@ -93,6 +96,7 @@ impl Description {
     pub(crate) fn tags(&self, volumes: usize) -> impl Iterator<Item = String> {
         let tags = [
             (VOLUMES_TAG, Some((volumes + self.missing).to_string())),
+            (MISSING_TAG, Some(self.missing.to_string())),
             (SKIPPED_TAG, Some(self.skipped.to_string())),
             (NAMESPACE_TAG, self.scope.namespace.clone()),
             (CLUSTER_TAG, Some(self.scope.cluster.clone())),
@@ -156,12 +160,19 @@ pub struct Backup {
     pub ca: Option<String>,
     /// Its trees of which the repository has lost data.
     pub damaged: Vec<TreePath>,
+    /// How many of the missing volumes it once had.
+    pub lost_volumes: usize,
 }
 
 impl Backup {
     /// Whether it has all volumes of its scope, and all of their data.
     pub fn is_whole(&self) -> bool {
         self.missing == 0 && self.damaged.is_empty()
+    }
+
+    /// Whether it has lost data since it was made.
+    pub fn is_damaged(&self) -> bool {
+        self.lost_volumes > 0 || !self.damaged.is_empty()
     }
 }
 
@@ -180,6 +191,9 @@ pub(crate) fn backups(snapshots: &[SnapshotFile]) -> Vec<Backup> {
         let cluster = trees.remove(&TreePath::Cluster)?;
         let text = |prefix| tag(&cluster.snapshot, prefix).map(str::to_owned);
         let expected = text(VOLUMES_TAG).and_then(|count| count.parse().ok()).unwrap_or(usize::MAX);
+        let missing = expected.saturating_sub(trees.len());
+        let repaired =
+            trees.values().chain([&cluster]).filter(|saved| saved.snapshot.tags.contains(REPAIRED_TAG));
         Some(Backup {
             name: name.to_owned(),
             time: cluster.snapshot.time.timestamp(),
@@ -187,8 +201,11 @@ pub(crate) fn backups(snapshots: &[SnapshotFile]) -> Vec<Backup> {
             skipped: text(SKIPPED_TAG).and_then(|count| count.parse().ok()).unwrap_or(0),
             cluster_name: text(CLUSTER_NAME_TAG).unwrap_or_default(),
             ca: text(CA_TAG),
-            damaged: Vec::new(),
-            missing: expected.saturating_sub(trees.len()),
+            damaged: repaired.map(|saved| saved.place.clone()).collect(),
+            lost_volumes: text(MISSING_TAG)
+                .and_then(|count| count.parse().ok())
+                .map_or(0, |count| missing.saturating_sub(count)),
+            missing,
             volumes: trees.into_values().collect(),
             cluster,
         })

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use isopod_tree_copy::DEPTH_MAX;
 use pariter::IteratorExt;
-use rustic_core::repofile::BlobType;
+use rustic_core::repofile::{BlobType, SnapshotFile};
 use rustic_core::{CheckOptions, FileType, Id, RepairIndexOptions};
 
 use crate::backend;
@@ -16,7 +16,7 @@ use crate::error::Error;
 use crate::index::PackState;
 use crate::keys::hash;
 use crate::pack::{OpenPack, SealedBlob};
-use crate::repository::Repository;
+use crate::repository::{Access, Repository};
 
 const FOLDER: &str = "damaged";
 /// The directories of a snapshot above its tree.
@@ -74,16 +74,20 @@ impl Repository {
     /// # Errors
     /// The store fails.
     pub fn backups(&self) -> Result<Vec<Backup>, Error> {
-        let lacks_root =
-            self.snapshots.iter().any(|snapshot| self.index.find(BlobType::Tree, &snapshot.tree).is_none());
-        if self.index.has_losses() || lacks_root {
-            self.inspected_backups()
-        } else {
-            Ok(self.listed_backups())
-        }
+        if self.shows_loss() { self.inspected_backups() } else { Ok(self.listed_backups()) }
     }
 
-    /// The backups, the oldest first, without a look for [damage](Backup::damaged).
+    fn shows_loss(&self) -> bool {
+        let lacks_root = |snapshot: &SnapshotFile| self.index.find(BlobType::Tree, &snapshot.tree).is_none();
+        self.index.has_losses() || self.snapshots.iter().any(lacks_root)
+    }
+
+    /// The number of snapshots that cannot be read, whose backups lack them or are not listed.
+    pub fn unreadable_snapshots(&self) -> usize {
+        self.unreadable_snapshots.len()
+    }
+
+    /// The backups, the oldest first, without a look at their data.
     pub fn listed_backups(&self) -> Vec<Backup> {
         catalog::backups(&self.snapshots)
     }
@@ -92,7 +96,9 @@ impl Repository {
         let (mut backups, mut known) = (self.listed_backups(), HashMap::new());
         for backup in &mut backups {
             for saved in backup.volumes.iter().chain([&backup.cluster]) {
-                if !self.is_complete(&saved.snapshot.tree, 0, &mut known)? {
+                if !backup.damaged.contains(&saved.place)
+                    && !self.is_complete(&saved.snapshot.tree, 0, &mut known)?
+                {
                     backup.damaged.push(saved.place.clone());
                 }
             }
@@ -213,7 +219,7 @@ impl Repository {
     /// Makes the index files say what the packs have, unless that would hide that backups are damaged. Returns those.
     pub(crate) fn repair_index(&mut self) -> Result<Vec<Backup>, Error> {
         let mut damaged = self.inspected_backups()?;
-        damaged.retain(|backup| !backup.damaged.is_empty());
+        damaged.retain(Backup::is_damaged);
         if damaged.is_empty() {
             self.confirm_lock()?;
             for file in &self.index.unreadable_files {
@@ -226,19 +232,31 @@ impl Repository {
     }
 
     /// Checks that all data of all snapshots is there, and with `reads_data` that it is intact. What no backup needs is
-    /// repaired.
+    /// repaired, unless the repository is open for reading.
     ///
     /// # Errors
     /// The store fails.
     pub fn check(&mut self, reads_data: bool) -> Result<Findings, Error> {
         let mut findings = Findings::default();
+        if self.access == Access::Read {
+            findings.damaged_backups =
+                self.inspected_backups()?.into_iter().filter(Backup::is_damaged).collect();
+            findings.faults.extend(
+                (self.unreadable_snapshots() + self.losses() > 0).then(|| "it has lost files".to_owned()),
+            );
+            if findings.faults.is_empty() && !self.shows_loss() {
+                findings.faults = self.library_check(reads_data)?;
+            }
+            return Ok(findings);
+        }
         for file in std::mem::take(&mut self.unreadable_snapshots) {
             let path = self.set_aside(FileType::Snapshot, &file)?;
             findings.faults.push(format!(
                 "{path} was unreadable, and is now in {FOLDER}/: its backup is partial or gone"
             ));
         }
-        if !self.index.has_losses() && self.library_check(reads_data)?.is_empty() {
+        if !self.shows_loss() && self.library_check(reads_data)?.is_empty() {
+            findings.damaged_backups = self.listed_backups().into_iter().filter(Backup::is_damaged).collect();
             return Ok(findings);
         }
         let damaged_packs = self.verify(if reads_data { &Share::All } else { &Share::Trees })?.damaged_packs;

@@ -55,7 +55,7 @@ pub struct Repository {
     pub(crate) index: Index,
     /// The files of snapshots that cannot be decoded.
     pub(crate) unreadable_snapshots: Vec<Id>,
-    access: Access,
+    pub(crate) access: Access,
     /// Whether it was created just now.
     pub is_new: bool,
     /// The exclusive lock despite which it was opened for reading.
@@ -115,7 +115,10 @@ impl Repository {
         let open = match (is_new, access) {
             (false, _) => match closed.open(&Credentials::password(passphrase)) {
                 Err(error) if error.is_incorrect_password() && !backend.has_failed() => {
-                    return Err(Error::WrongPassphrase(store.location()));
+                    return Err(match backend.outcome(backend.list(FileType::Key))?.is_empty() {
+                        true => Error::Damaged("it has no intact file in keys/".to_owned()),
+                        false => Error::WrongPassphrase(store.location()),
+                    });
                 }
                 opened => backend.outcome(opened)?,
             },

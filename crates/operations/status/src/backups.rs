@@ -58,10 +58,10 @@ fn status(record: &Record, now: Timestamp) -> Option<BackupStatus> {
     }
     for (repository, health) in record.current_repositories() {
         status.problems.extend(crate::assess::names(health.damaged_backups.iter().map(String::as_str).collect()).map(|names| {
-            format!("backups in {repository} are damaged ({names}): run `isopod backup check`, and `isopod backup delete` those that it names")
+            format!("backups in {repository} are damaged ({names}): run `isopod backup check` on that repository, and `isopod backup delete` those that it names")
         }));
         let failed = health.check_error.iter().chain(&health.verify_error);
-        status.problems.extend(failed.map(|error| format!("a check of the backups in {repository} failed ({error}): run `isopod backup check --read-data`")));
+        status.problems.extend(failed.map(|error| format!("a check of the backups in {repository} failed ({error}): run `isopod backup check --read-data` on that repository")));
         status.warnings.extend(
             health
                 .prune_error

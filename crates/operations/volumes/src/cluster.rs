@@ -210,9 +210,30 @@ pub(crate) fn groups<'a>(
     volumes: impl IntoIterator<Item = &'a Volume>,
     pods: &[Pod],
 ) -> Vec<Vec<&'a Volume>> {
+    split(volumes, pods, |_, _| false)
+}
+
+/// The same, and no pod must run beside a pod of another group.
+pub(crate) fn placement_groups<'a>(
+    volumes: impl IntoIterator<Item = &'a Volume>,
+    pods: &[Pod],
+) -> Vec<Vec<&'a Volume>> {
+    split(volumes, pods, |one, other| {
+        workloads::needs_beside(one, other) || workloads::needs_beside(other, one)
+    })
+}
+
+fn split<'a>(
+    volumes: impl IntoIterator<Item = &'a Volume>,
+    pods: &[Pod],
+    are_tied: fn(&Pod, &Pod) -> bool,
+) -> Vec<Vec<&'a Volume>> {
     let mut groups: Vec<Vec<&Volume>> = Vec::new();
     for volume in volumes {
-        let users: Vec<&Pod> = pods.iter().filter(|pod| volume.is_used_by(pod)).collect();
+        let mut users: Vec<&Pod> = pods.iter().filter(|pod| volume.is_used_by(pod)).collect();
+        let tied: Vec<&Pod> =
+            pods.iter().filter(|pod| users.iter().any(|user| are_tied(user, pod))).collect();
+        users.extend(tied);
         let is_related =
             |other: &&Volume| other.node == volume.node && users.iter().any(|pod| other.is_used_by(pod));
         let mut group: Vec<&Volume> =

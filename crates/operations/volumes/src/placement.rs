@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVo
 use kube::ResourceExt;
 
 use crate::cluster::{self, Cluster, Volume, takes_volumes};
-use crate::wait;
+use crate::{wait, workloads};
 
 pub(crate) struct Planner {
     cache: Cache,
@@ -94,10 +94,20 @@ impl Planner {
         if !self.nodes.iter().any(|(found, _)| found.name_any() == node && takes_volumes(found)) {
             return Some(format!("{node} is not a Ready, schedulable node"));
         }
-        let mut own: Vec<(bool, Arc<PodInfo>)> = (pods.iter())
-            .filter(|pod| group.iter().any(|volume| volume.is_used_by(pod)))
-            .map(|pod| (pod.metadata.uid.is_some(), self.unplaced(pod, group)))
-            .collect();
+        let users: Vec<&Pod> =
+            pods.iter().filter(|pod| group.iter().any(|volume| volume.is_used_by(pod))).collect();
+        let unplaced = |user: &&Pod| {
+            let mut pod = Pod::clone(user);
+            // The group brings along the pods that these terms ask for.
+            let affinity = pod.spec.as_mut().and_then(|spec| spec.affinity.as_mut()?.pod_affinity.as_mut());
+            if let Some(terms) = affinity
+                .and_then(|affinity| affinity.required_during_scheduling_ignored_during_execution.as_mut())
+            {
+                terms.retain(|term| !users.iter().any(|other| workloads::selects(term, user, other)));
+            }
+            (pod.metadata.uid.is_some(), self.unplaced(&pod, group))
+        };
+        let mut own: Vec<(bool, Arc<PodInfo>)> = users.iter().map(unplaced).collect();
         own.sort_by_key(|(is_live, _)| *is_live);
         let placed: Vec<_> = (own.iter())
             .filter_map(|(_, pod)| {
@@ -261,5 +271,19 @@ mod tests {
         assert_eq!(objection("small"), "pod db-0 cannot run on small: Insufficient cpu");
         assert!(objection("taken").contains("anti-affinity") && objection("spare").contains("anti-affinity"));
         assert_eq!([objection("free"), objection("free")], ["", ""]);
+    }
+
+    #[test]
+    fn the_volumes_of_pods_that_need_each_other_are_placed_together() {
+        let [(mut web, first), (db, second)] =
+            ["web", "db"].map(|name| replica(name, Value::Null, Value::Null));
+        let affinity = web.spec.as_mut().unwrap().affinity.as_mut().unwrap();
+        affinity.pod_affinity = from_value(json!(affinity.pod_anti_affinity.take())).unwrap();
+        web.metadata.labels = None;
+        let pods = [web, db];
+        let groups = cluster::placement_groups([&first, &second], &pods);
+        let mut planner = Planner::new(vec![node("new", "2")], Vec::new(), Vec::new(), Vec::new()).unwrap();
+        assert_eq!((groups.len(), planner.objection("new", &groups[0], &pods)), (1, None));
+        assert!(planner.objection("new", &[&first], &pods).is_some());
     }
 }

@@ -39,6 +39,8 @@ pub(crate) fn is_revision(line: &Line) -> bool {
 /// The order in which objects are created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Rank {
+    /// The token Secret of a missing account is deleted.
+    Accounts,
     /// What pods need, and what operators would otherwise generate again.
     Configuration,
     Pods,
@@ -53,6 +55,7 @@ pub(crate) enum Rank {
 
 pub(crate) fn rank(line: &Line) -> Rank {
     match kind(line) {
+        ("", "serviceaccounts") => Rank::Accounts,
         ("", "pods") => Rank::Pods,
         ("", "resourcequotas" | "limitranges") => Rank::Limits,
         ("apps", "replicasets" | "controllerrevisions") => Rank::Revisions,

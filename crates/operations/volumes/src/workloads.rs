@@ -1,6 +1,7 @@
 //! The pods that workloads would create, so that the volumes of a workload without pods stay together too. Pure.
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodAffinityTerm};
+use kube::ResourceExt;
 use serde_json::{Value, json};
 
 /// The API version and resource of each workload, and the place of its pod template.
@@ -39,6 +40,23 @@ pub(crate) fn is_finished_job(job: &Value) -> bool {
         ["Complete", "Failed"].contains(&text(&condition["type"])) && condition["status"] == "True"
     };
     items(&job["status"]["conditions"]).iter().any(has_ended)
+}
+
+/// Whether a term of a pod's affinity asks for the node of another pod of its namespace.
+pub(crate) fn selects(term: &PodAffinityTerm, pod: &Pod, other: &Pod) -> bool {
+    let selector = term.label_selector.as_ref();
+    term.topology_key == "kubernetes.io/hostname"
+        && pod.metadata.namespace == other.metadata.namespace
+        && selector.is_some_and(|selector| isopod_rules::labels::matches(selector, other.labels()))
+}
+
+/// Whether a pod's required affinity ties it to the node of another.
+pub(crate) fn needs_beside(pod: &Pod, other: &Pod) -> bool {
+    let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()?.pod_affinity.as_ref());
+    let mut terms = affinity
+        .into_iter()
+        .flat_map(|affinity| affinity.required_during_scheduling_ignored_during_execution.iter().flatten());
+    terms.any(|term| selects(term, pod, other))
 }
 
 /// One pod of a workload; of a StatefulSet, one for each ordinal that has one of the namespace's `claims`. They have no UID.

@@ -67,6 +67,13 @@ fn a_backup_names_the_claims_that_it_skips_and_one_claim_is_restored_in_place() 
     let claim = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "uploads"},
         "spec": {"volumeName": "own", "storageClassName": "", "accessModes": modes, "resources": {"requests": size}}});
     it.cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": [volume, claim]}).to_string())?;
+    let token = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
+        "metadata": {"name": "token", "namespace": "shop", "annotations": {"kubernetes.io/service-account.name": "app"}}});
+    let limits = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "later", "namespace": "shop"},
+        "spec": {"limits": [{"type": "PersistentVolumeClaim", "max": {"storage": "1Mi"}}]}});
+    it.kubectl("create serviceaccount -n shop app")?;
+    it.kubectl(r#"patch serviceaccount -n shop default -p {"imagePullSecrets":[{"name":"registry"}]}"#)?;
+    it.cluster.apply(&json!({"apiVersion": "v1", "kind": "List", "items": [token, limits]}).to_string())?;
     let made = it.must(&format!("backup create --cluster-name prod {REPOSITORY}"))?;
     ensure!(
         made.contains("default/uploads: SKIPPED: it has a hostPath")
@@ -90,7 +97,15 @@ fn a_backup_names_the_claims_that_it_skips_and_one_claim_is_restored_in_place() 
     it.kubectl("scale -n shop statefulset/db --replicas=1")?;
     it.verify("shop/db-0", &files)?;
 
+    it.kubectl("create namespace copy")?;
     it.must(&format!("backup restore latest -n shop --as copy {REPOSITORY}"))?;
+    it.verify("copy/db-0", &files)?;
+    it.kubectl("wait -n copy secret/token --for=jsonpath={.data.token}")?;
+    ensure!(
+        it.kubectl("get serviceaccount -n copy default -o jsonpath={.imagePullSecrets[0].name}")?
+            == "registry"
+    );
+    it.kubectl("delete limitrange -n copy later")?;
     ensure!(it.exec("copy/cache-0", "ls /data")?.is_empty(), "an excluded claim starts empty");
     Ok(())
 }

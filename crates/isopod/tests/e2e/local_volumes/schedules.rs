@@ -43,6 +43,15 @@ fn a_scheduled_backup_finds_a_flipped_bit_and_status_fails_until_the_damaged_bac
     it.must("backup check --read-data")?;
     it.must("status --timeout-seconds 20")?;
 
+    it.refuses(
+        &format!("backup schedule --name short --every 1h --keep 1 {REPOSITORY}"),
+        "prunes the same backups",
+    )?;
+    fs::remove_dir_all(it.path("repository/snapshots"))?;
+    it.refuses("backup check", "is gone from the repository")?;
+    it.refuses("status --timeout-seconds 20", "is gone from the repository")?;
+    it.must("backup check")?;
+
     fs::rename(it.path("repository"), it.path("unmounted"))?;
     it.refuses("backup create", "mount its disk")?;
     it.refuses("backup check", "there is no repository")?;

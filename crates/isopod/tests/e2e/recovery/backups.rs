@@ -69,7 +69,8 @@ fn another_server_continues_the_schedule_and_a_restore_spreads_the_volumes_and_p
         let find = format!("kubectl get pod db-{number} -o jsonpath={{.spec.nodeName}} | grep other");
         *node = until("the pod is scheduled", TIMEOUT, || new[0].last_line(&find))?;
     }
-    new[0].run("isopod backup schedule --resume")?;
+    // An old server may have been stopped with a lock.
+    new[0].run("isopod backup schedule --resume; isopod backup unlock")?;
     until("the schedule continues", TIMEOUT, || new[0].run("isopod backup schedule | grep -q 'last made'"))?;
     database.verify("a restore onto several nodes", &[&new[0], &new[1], &new[2]])?;
     new[0].run(STATUS).map(drop)

@@ -97,3 +97,18 @@ fn retention_keeps_the_backups_that_restic_keeps() {
         assert_eq!(ours.iter().map(|backup| backup.name.as_str()).collect::<Vec<_>>(), theirs, "{flags}");
     }
 }
+
+#[test]
+fn a_backup_from_which_restic_has_cut_lost_data_stays_damaged() {
+    let fixture = Fixture::new();
+    fs::write(fixture.volume.join("data"), noise(1, 300_000)).unwrap();
+    fixture.back_up(&mut fixture.open(Access::Create).unwrap(), "first", 0).unwrap();
+    fs::remove_file(
+        fixture.files("data").into_iter().max_by_key(|pack| fs::metadata(pack).unwrap().len()).unwrap(),
+    )
+    .unwrap();
+    for repair in [&["repair", "index"][..], &["repair", "snapshots", "--forget"]] {
+        assert!(restic(&fixture, repair).status.success());
+    }
+    assert!(fixture.open(Access::Read).unwrap().backups().unwrap()[0].is_damaged());
+}

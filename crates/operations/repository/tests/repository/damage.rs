@@ -115,3 +115,18 @@ fn a_backup_fails_if_a_pack_or_its_lock_vanishes_meanwhile() {
     fs::remove_file(pack).unwrap();
     assert!(matches!(fixture.back_up(&mut repository, "second", 0), Err(Error::Damaged(_))));
 }
+
+#[test]
+fn a_backup_that_has_lost_the_snapshot_of_a_volume_is_damaged_and_a_broken_key_blocks_nothing() {
+    let found = (0..2).filter(|number| {
+        let (fixture, _) = backed_up();
+        fs::write(fixture.repository.join("keys").join("0".repeat(64)), "").unwrap();
+        let mut snapshots = fixture.files("snapshots");
+        snapshots.sort_by_key(|file| fs::metadata(file).unwrap().len());
+        fs::remove_file(&snapshots[*number]).unwrap();
+        let damaged = [Access::Read, Access::Exclusive]
+            .map(|access| fixture.open(access).unwrap().check(false).unwrap().damaged_backups.len());
+        damaged == [1, 1]
+    });
+    assert_eq!(found.count(), 1, "the other snapshot is the backup's own");
+}

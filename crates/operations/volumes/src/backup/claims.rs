@@ -113,7 +113,7 @@ fn target<'a>(
             || manifest.skipped.iter().any(|skipped| skipped.has_files && skipped.claim == volume.label()));
     ensure!(
         saved.is_some() || starts_empty,
-        "backup {} does not have its files: see `isopod backup describe`",
+        "backup {} does not have its files: name an earlier one from `isopod backup list`",
         backup.name
     );
     Ok(Some(Target { volume, saved, has_directory }))

@@ -37,29 +37,24 @@ impl Isolation<'_> {
         {
             return Err("it would manage the original's objects".to_owned());
         }
-        let mut warnings = Vec::new();
-        self.rehome(object);
+        let replaced =
+            |volume| format!("its volume {volume} is an emptyDir, since the original writes to that path");
+        let mut warnings: Vec<String> = self.detach(object).into_iter().map(replaced).collect();
         if group.is_empty()
             && object["metadata"]["labels"]["owner"] == "helm"
             && object["data"]["release"].is_string()
         {
-            let dropped = helm::copy_release(object, resource == "secrets", self)
+            let changes = helm::copy_release(object, resource == "secrets", self)
                 .map_err(|why| format!("Helm's record cannot be read: {why}"))?;
-            if !dropped.is_empty() && object["metadata"]["labels"]["status"] == "deployed" {
-                warnings.push(format!("its Helm release leaves {} to the original", dropped.join(", ")));
+            if object["metadata"]["labels"]["status"] == "deployed" {
+                let left = (!changes.dropped.is_empty()).then(|| {
+                    format!("its Helm release leaves {} to the original", changes.dropped.join(", "))
+                });
+                let shared = "its chart has hostPath or NFS volumes, which `helm upgrade` would share with the original";
+                warnings
+                    .extend(left.into_iter().chain(changes.has_shared_volumes.then(|| shared.to_owned())));
             }
             return Ok(warnings);
-        }
-        if (group, resource) == ("", "services") {
-            remove(object, "/spec", &["healthCheckNodePort", "externalIPs", "loadBalancerIP"]);
-            items_mut(object, "/spec/ports").for_each(|port| remove(port, "", &["nodePort"]));
-        }
-        if !self.shares_host_paths {
-            let mut replaced = Vec::new();
-            replace_shared_volumes(object, &mut replaced);
-            warnings.extend(replaced.iter().map(|volume| {
-                format!("its volume {volume} is an emptyDir, since the original writes to that path")
-            }));
         }
         let decoded = object["data"]
             .as_object()
@@ -79,14 +74,38 @@ impl Isolation<'_> {
         Ok(warnings)
     }
 
+    /// Gives an object the copy's namespace, and nothing that only one of the two can have. Returns the volumes that it
+    /// has replaced.
+    pub(super) fn detach(&self, object: &mut Value) -> Vec<String> {
+        self.rehome(object);
+        if object["apiVersion"] == "v1" && object["kind"] == "Service" {
+            remove(object, "/spec", &["healthCheckNodePort", "externalIPs", "loadBalancerIP"]);
+            items_mut(object, "/spec/ports").for_each(|port| remove(port, "", &["nodePort"]));
+        }
+        let mut replaced = Vec::new();
+        if !self.shares_host_paths {
+            replace_shared_volumes(object, &mut replaced);
+        }
+        replaced
+    }
+
     /// Replaces the original's namespace wherever it says to whom an object belongs.
-    pub(super) fn rehome(&self, object: &mut Value) {
+    fn rehome(&self, object: &mut Value) {
         let rename = |value: Option<&mut Value>| {
             value.filter(|name| **name == self.old).into_iter().for_each(|name| *name = json!(self.new))
         };
         rename(object.pointer_mut("/metadata/namespace"));
         if object["kind"] == "RoleBinding" {
-            items_mut(object, "/subjects").for_each(|subject| rename(subject.get_mut("namespace")));
+            for subject in items_mut(object, "/subjects") {
+                rename(subject.get_mut("namespace"));
+                let mut parts: Vec<&str> = text(&subject["name"]).split(':').collect();
+                if let ["system", "serviceaccount" | "serviceaccounts", namespace, ..] = &mut parts[..]
+                    && *namespace == self.old
+                {
+                    *namespace = self.new;
+                    subject["name"] = parts.join(":").into();
+                }
+            }
         }
         let Some(annotations) = object.pointer_mut("/metadata/annotations") else { return };
         rename(annotations.get_mut(HELM_NAMESPACE));
@@ -143,13 +162,12 @@ pub(super) mod tests {
 
     #[test]
     fn a_copy_shares_no_port_identity_or_writable_path_with_its_original() {
-        let service = json!({"apiVersion": "v1", "spec": {"externalIPs": ["192.0.2.9"], "ports": [{"nodePort": 30080}]}});
+        let service = json!({"apiVersion": "v1", "kind": "Service", "spec": {"externalIPs": ["192.0.2.9"], "ports": [{"nodePort": 30080}]}});
         assert_eq!(apply("services", service).unwrap().0["spec"], json!({"ports": [{}]}));
-        let binding =
-            json!({"kind": "RoleBinding", "subjects": [{"namespace": "shop"}, {"namespace": "other"}]});
+        let binding = json!({"kind": "RoleBinding", "subjects": [{"namespace": "shop"}, {"namespace": "other"}, {"name": "system:serviceaccounts:shop"}]});
         assert_eq!(
             apply("rolebindings", binding).unwrap().0["subjects"],
-            json!([{"namespace": "copy"}, {"namespace": "other"}])
+            json!([{"namespace": "copy"}, {"namespace": "other"}, {"name": "system:serviceaccounts:copy"}])
         );
         let volumes = [("data", "/srv/db"), ("read", "/srv/db"), ("time", "/etc/localtime")]
             .map(|(name, path)| json!({"name": name, "hostPath": {"path": path}}));

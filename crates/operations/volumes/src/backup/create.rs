@@ -12,7 +12,7 @@ use isopod_installation::node::hostname;
 use isopod_installation::role::has_external_store;
 use isopod_local_volume::backups::{Record, RepositoryHealth, Run};
 use isopod_local_volume::messages::DEFAULT_FREEZE_SECONDS_MAX;
-use isopod_repository::{Access, Description, Draft, Error, Repository, Scope, Share, TreePath};
+use isopod_repository::{Access, Backup, Description, Draft, Error, Repository, Scope, Share, TreePath};
 use isopod_snapshot::{Protection, SnapshotLocation, ask};
 use k8s_openapi::api::core::v1::{Namespace, PersistentVolumeClaim};
 use kube::ResourceExt;
@@ -112,7 +112,13 @@ pub(super) fn create(
     let made = open(location, &record).and_then(|mut repository| {
         let known = record.repositories.get(&run.repository).filter(|_| !repository.is_new);
         let health = health.insert(known.cloned().unwrap_or_default());
-        read_back(&mut repository, verify_percent, health);
+        let vanished =
+            record::note_vanished(&mut record.clone(), &run.repository, &repository.listed_backups())
+                .filter(|_| !repository.is_new);
+        // The backup must not rely on the data that a check or a restore has stumbled over.
+        read_back(&mut repository, if health.check_error.is_some() { 100 } else { verify_percent }, health);
+        health.check_error =
+            vanished.inspect(|fault| eprintln!("warning: {fault}")).or(health.check_error.take());
         let entries = maker.make(&mut repository, &work.files(), &mut run)?;
         report_losses(&repository, health)?;
         Ok(entries)
@@ -145,6 +151,11 @@ fn open(location: &Location, record: &Record) -> Result<Repository> {
             _ => error,
         },
     )?;
+    if record.schedules.values().any(|state| state.repository == place && state.is_paused) {
+        eprintln!(
+            "warning: this cluster was restored; if its original still runs, this backup becomes the latest of both"
+        );
+    }
     if let Some(run) = earlier.filter(|_| repository.is_new) {
         eprintln!(
             "warning: backup {} was made to {place}, whose repository is gone: is its disk mounted?",
@@ -185,7 +196,7 @@ fn report_losses(repository: &Repository, health: &mut RepositoryHealth) -> Resu
             "warning: the repository has lost {} files; what this backup needs of them was uploaded again",
             repository.losses()
         );
-        let damaged = repository.backups()?.into_iter().filter(|backup| !backup.damaged.is_empty());
+        let damaged = repository.backups()?.into_iter().filter(Backup::is_damaged);
         health.damaged_backups = damaged.map(|backup| backup.name).collect();
         health
             .damaged_backups

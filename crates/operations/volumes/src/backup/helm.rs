@@ -20,12 +20,19 @@ use crate::workloads::{items, text};
 const RELEASE_BYTES_MAX: u64 = 64 << 20;
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 
-/// Changes the record in a Secret or a ConfigMap, and returns the objects that it no longer has.
+#[derive(Default)]
+pub(super) struct ReleaseChanges {
+    /// The objects that the copy's record does not have.
+    pub(super) dropped: Vec<String>,
+    pub(super) has_shared_volumes: bool,
+}
+
+/// Changes the record in a Secret or a ConfigMap.
 pub(super) fn copy_release(
     holder: &mut Value,
     is_secret: bool,
     isolation: &Isolation<'_>,
-) -> Result<Vec<String>> {
+) -> Result<ReleaseChanges> {
     let mut bytes = STANDARD.decode(text(&holder["data"]["release"]))?;
     if is_secret {
         bytes = STANDARD.decode(bytes)?;
@@ -34,12 +41,13 @@ pub(super) fn copy_release(
         let compressed = std::mem::take(&mut bytes);
         GzDecoder::new(&compressed[..]).take(RELEASE_BYTES_MAX).read_to_end(&mut bytes)?;
     }
-    let (mut release, mut dropped) = (Value::Object(serde_json::from_slice(&bytes)?), Vec::new());
+    let (mut release, mut changes) =
+        (Value::Object(serde_json::from_slice(&bytes)?), ReleaseChanges::default());
     release["namespace"] = isolation.new.into();
-    release["manifest"] = copy_manifest(text(&release["manifest"]), isolation, &mut dropped)?.into();
+    release["manifest"] = copy_manifest(text(&release["manifest"]), isolation, &mut changes)?.into();
     let mut hooks = Vec::new();
     for mut hook in items(&release["hooks"]).iter().filter(|hook| hook.is_object()).cloned() {
-        hook["manifest"] = copy_manifest(text(&hook["manifest"]), isolation, &mut dropped)?.into();
+        hook["manifest"] = copy_manifest(text(&hook["manifest"]), isolation, &mut changes)?.into();
         hooks.extend((hook["manifest"] != "").then_some(hook));
     }
     release["hooks"] = hooks.into();
@@ -47,11 +55,11 @@ pub(super) fn copy_release(
     gzip.write_all(release.to_string().as_bytes())?;
     let encoded = STANDARD.encode(gzip.finish()?);
     holder["data"]["release"] = if is_secret { STANDARD.encode(encoded) } else { encoded }.into();
-    Ok(dropped)
+    Ok(changes)
 }
 
 /// A document that needs no change keeps its text.
-fn copy_manifest(manifest: &str, isolation: &Isolation<'_>, dropped: &mut Vec<String>) -> Result<String> {
+fn copy_manifest(manifest: &str, isolation: &Isolation<'_>, changes: &mut ReleaseChanges) -> Result<String> {
     let mut copy = String::new();
     for document in format!("\n{manifest}").split("\n---") {
         let is_comment = |line: &&str| line.trim().is_empty() || line.trim_start().starts_with('#');
@@ -67,11 +75,11 @@ fn copy_manifest(manifest: &str, isolation: &Isolation<'_>, dropped: &mut Vec<St
             if !isolation.namespaced.contains(&(group.to_owned(), kind.to_owned()))
                 || !["", isolation.old].contains(&text(&metadata["namespace"]))
             {
-                dropped.push(format!("{kind} {}", text(&metadata["name"])));
+                changes.dropped.push(format!("{kind} {}", text(&metadata["name"])));
                 continue;
             }
             let mut object = original.clone();
-            isolation.rehome(&mut object);
+            changes.has_shared_volumes |= !isolation.detach(&mut object).is_empty();
             if object == whole {
                 copy += &format!("---\n{}\n", document.trim_start_matches('\n'));
             } else {
@@ -105,12 +113,12 @@ mod tests {
             ("ConfigMap", "far", ", namespace: other"),
             ("PersistentVolume", "wide", ""),
         ];
-        let (manifest, mut dropped) = (
+        let (manifest, mut changes) = (
             plain.clone() + &others.map(|(kind, name, namespace)| document(kind, name, namespace)).concat(),
-            Vec::new(),
+            ReleaseChanges::default(),
         );
-        let copy = copy_manifest(&manifest, &isolation(), &mut dropped).unwrap();
-        assert_eq!(dropped, ["ConfigMap far", "PersistentVolume wide"]);
+        let copy = copy_manifest(&manifest, &isolation(), &mut changes).unwrap();
+        assert_eq!(changes.dropped, ["ConfigMap far", "PersistentVolume wide"]);
         let own = copy.strip_prefix(&plain).unwrap();
         assert!(
             own.starts_with("---\n# Source: own\n")

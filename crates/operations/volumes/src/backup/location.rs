@@ -113,11 +113,22 @@ impl Location {
                 Err(Error::Locked(_)) if self.waits_for_locks && begun.elapsed() < LOCK_WAIT_MAX => {
                     pause(Duration::from_millis(rand::random_range(2000..20_000)));
                 }
+                Err(Error::Store { cause, .. }) if cause.kind() == io::ErrorKind::StorageFull => {
+                    bail!(
+                        "the disk of {} is full: even a prune needs a few megabytes, so remove other files or enlarge it",
+                        self.place
+                    );
+                }
                 opened => break opened?,
             }
         };
         if repository.is_new {
             println!("created a repository at {}", self.place);
+        }
+        if repository.unreadable_snapshots() > 0 && access != Access::Exclusive {
+            eprintln!(
+                "warning: the repository has snapshots that cannot be read, so a backup is partial or not listed"
+            );
         }
         if let Some(owner) = &repository.ignored_lock {
             eprintln!(

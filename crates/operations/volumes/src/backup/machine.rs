@@ -115,7 +115,12 @@ pub(super) fn restore(
             let incoming =
                 receive_local_volume(&root, &entry.name, &saved.digest(), capacity_bytes(&entry.object));
             let incoming = incoming.with_context(|| format!("failed to create {}", to.display()))?;
-            extract(repository, saved, incoming, &to, &entry.label()).with_context(|| entry.label())?;
+            if flags
+                .unless_damaged(&entry.label(), extract(repository, saved, incoming, &to, &entry.label()))?
+                .is_none()
+            {
+                continue;
+            }
         }
         println!("{}: {}", entry.label(), size(saved.bytes()));
     }

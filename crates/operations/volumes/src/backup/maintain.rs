@@ -73,10 +73,16 @@ pub(super) struct DeleteFlags {
 
 pub(super) fn check(flags: &CheckFlags, data_dir: &Path) -> Result<()> {
     let location = flags.repository.location(data_dir)?;
-    let checked = location.open(Access::Exclusive).and_then(|mut repository| {
-        Ok((repository.check(flags.read_data)?, repository.listed_backups().len()))
+    let opened = location.open(Access::Exclusive).or_else(|error| match error.downcast_ref() {
+        Some(Error::Store { action: "write", .. }) => {
+            eprintln!("warning: nothing is repaired, since the repository cannot be written: {error}");
+            location.open(Access::Read)
+        }
+        _ => Err(error),
     });
-    let (Findings { repairs, damaged_backups, faults }, count) = checked.inspect_err(|error| {
+    let checked = opened
+        .and_then(|mut repository| Ok((repository.check(flags.read_data)?, repository.listed_backups())));
+    let (Findings { repairs, damaged_backups, mut faults }, backups) = checked.inspect_err(|error| {
         // A wrong passphrase or a lock says nothing about the repository.
         if let Some(Error::Missing(_) | Error::Damaged(_) | Error::Store { action: "read", .. }) =
             error.downcast_ref()
@@ -84,12 +90,17 @@ pub(super) fn check(flags: &CheckFlags, data_dir: &Path) -> Result<()> {
             record::health(data_dir, &location, &|health| health.check_error = Some(format_error(error)));
         }
     })?;
+    let (place, vanished) = (location.place.to_string(), std::sync::OnceLock::new());
+    record::if_running(data_dir, &|record| {
+        drop(record::note_vanished(record, &place, &backups).map(|fault| vanished.set(fault)))
+    });
+    faults.extend(vanished.into_inner());
     repairs.iter().chain(faults.iter().take(FAULTS_SHOWN)).for_each(|line| println!("{line}"));
-    for Backup { name, damaged, .. } in &damaged_backups {
-        println!(
-            "{name} has lost data of {}",
-            list(&damaged.iter().map(|place| place.path().display().to_string()).collect::<Vec<_>>())
-        );
+    for Backup { name, damaged, lost_volumes, .. } in &damaged_backups {
+        let paths = damaged.iter().map(|place| place.path().display().to_string());
+        let lost: Vec<String> =
+            paths.chain((*lost_volumes > 0).then(|| format!("{lost_volumes} whole volumes"))).collect();
+        println!("{name} has lost data of {}", list(&lost));
     }
     let names: Vec<String> = damaged_backups.into_iter().map(|backup| backup.name).collect();
     record::health(data_dir, &location, &|health| {
@@ -105,7 +116,7 @@ pub(super) fn check(flags: &CheckFlags, data_dir: &Path) -> Result<()> {
         faults.len()
     );
     let what = if flags.read_data { "intact" } else { "there; --read-data also verifies it" };
-    println!("all data of the {count} backups is {what}");
+    println!("all data of the {} backups is {what}", backups.len());
     Ok(())
 }
 
@@ -161,6 +172,9 @@ fn remove(
 ) -> Result<()> {
     repository.forget(removed)?;
     removed.iter().for_each(|backup| println!("deleted {}", backup.name));
+    record::if_running(data_dir, &|record| {
+        record.runs.retain(|run| removed.iter().all(|backup| backup.name != run.name))
+    });
     let freed = repository.prune();
     let damaged = match &freed {
         Ok(_) => Some(Vec::new()),

@@ -88,14 +88,11 @@ impl Restore<'_> {
         };
         for (volume, saved) in &wanted {
             let claim = volume.claim.clone().unwrap_or_default().1;
-            let name = self
-                .restore_volume(volume, saved, &places[&volume.name], &uid)
-                .with_context(|| volume.label())?;
-            volumes.insert(claim, Some(name));
+            let restored = self.restore_volume(volume, saved, &places[&volume.name], &uid);
+            volumes.extend(flags.unless_damaged(&volume.label(), restored)?.map(|name| (claim, Some(name))));
         }
         let Tally { created, kept, refused } =
-            Recreation { api: &cluster.api, is_new: found.is_none(), volumes: &volumes }
-                .run(&mut prepared)?;
+            Recreation { api: &cluster.api, volumes: &volumes }.run(&mut prepared)?;
         println!(
             "restored {} to namespace {new}: created {created} objects, kept {kept} that exist",
             backup.name
@@ -125,6 +122,12 @@ impl Restore<'_> {
             }),
         };
         for line in lines {
+            if sanitize::kind(line) == ("batch", "jobs") && line.object["status"]["succeeded"].is_number() {
+                eprintln!(
+                    "warning: Job {} was partly done, and starts again",
+                    text(&line.object["metadata"]["name"])
+                );
+            }
             let mut prepared = Prepared { line, object: sanitize::fresh(line, self.new) };
             match isolation
                 .as_ref()
@@ -210,7 +213,10 @@ impl Restore<'_> {
             };
             match (earlier, claim) {
                 (Some(name), _) => {
-                    println!("{}/{}: an earlier run has restored it", self.new, entry.claim);
+                    println!(
+                        "{}/{}: exists with the volume of an earlier run, and keeps its files; --claim replaces them",
+                        self.new, entry.claim
+                    );
                     restored.insert(entry.claim.clone(), Some(name));
                 }
                 (None, Some(_)) => existing.push(entry.claim.as_str()),
@@ -298,6 +304,12 @@ fn claimed<'a>(manifest: &'a Manifest, namespace: &str, lines: &[Line], left_out
         if !has_claim(lines) && !has_claim(left_out) {
             eprintln!(
                 "warning: {} is not restored: its claim is newer than the backup's objects",
+                entry.label()
+            );
+        }
+        if has_claim(left_out) {
+            eprintln!(
+                "warning: {} is not restored: it is an ephemeral volume, and starts empty",
                 entry.label()
             );
         }

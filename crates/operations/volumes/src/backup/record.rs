@@ -12,6 +12,7 @@ use isopod_client::api_error::has_code;
 use isopod_installation::admin::admin_client;
 use isopod_installation::process::Process;
 use isopod_local_volume::backups::{CONFIG_MAP, NAMESPACE, Record, RepositoryHealth, Run};
+use isopod_repository::Backup;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume};
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
@@ -71,14 +72,28 @@ pub(super) async fn mark_volumes(api: &kube::Client, run: &Run, entries: &[Entry
     Ok(())
 }
 
+/// Notes that the newest backup in a repository is gone, if no later one has replaced it. Returns a message then.
+pub(super) fn note_vanished(record: &mut Record, repository: &str, backups: &[Backup]) -> Option<String> {
+    let run = record.runs.iter_mut().find(|run| run.repository == repository && run.error.is_none())?;
+    if backups.iter().any(|backup| backup.time >= run.time && backup.scope.namespace == run.namespace) {
+        return None;
+    }
+    Some(run.error.insert(format!("backup {} is gone from the repository", run.name)).clone())
+}
+
 /// Records what a command has found out about a repository, if a server runs here.
 pub(super) fn health(data_dir: &Path, location: &Location, change: &(dyn Fn(&mut RepositoryHealth) + Sync)) {
+    if_running(data_dir, &|record| {
+        change(record.repositories.entry(location.place.to_string()).or_default())
+    });
+}
+
+/// Changes the record, if a server runs here.
+pub(super) fn if_running(data_dir: &Path, change: &(dyn Fn(&mut Record) + Sync)) {
     if Process::running_server(data_dir).is_err() {
         return;
     }
-    let change =
-        |record: &mut Record| change(record.repositories.entry(location.place.to_string()).or_default());
-    if let Err(error) = wait(in_time(async { update(&admin_client(data_dir).await?, &change).await })) {
+    if let Err(error) = wait(in_time(async { update(&admin_client(data_dir).await?, change).await })) {
         eprintln!("warning: failed to record the result in the cluster: {}", format_error(&error));
     }
 }

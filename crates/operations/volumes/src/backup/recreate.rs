@@ -54,8 +54,6 @@ impl Prepared<'_> {
 
 pub(super) struct Recreation<'a> {
     pub(super) api: &'a kube::Client,
-    /// Whether the restore has created the namespace.
-    pub(super) is_new: bool,
     /// The new volume of each claim; `None` for one that had no files.
     pub(super) volumes: &'a BTreeMap<String, Option<String>>,
 }
@@ -74,6 +72,14 @@ pub(super) fn create(api: &kube::Client, collection: &str, object: &Value) -> Re
 
 fn patch(api: &kube::Client, path: &str, patch: &Value) -> Result<()> {
     match request(api, "PATCH", &format!("{path}?fieldManager={MANAGER}"), patch) {
+        // A policy that is newer than the object forbids any change to it.
+        Err(kube::Error::Api(status)) if [400, 403, 422].contains(&status.code) => {
+            eprintln!(
+                "warning: {path} lacks its owners or field managers: {}",
+                status.message.escape_debug()
+            );
+            Ok(())
+        }
         Err(error) if !has_code(&error, 404) => Err(error).context(format!("failed to patch {path}")),
         _ => Ok(()),
     }
@@ -97,6 +103,18 @@ pub(super) fn set_managers(
     patch(api, path, &json!({"metadata": {"managedFields": serde_json::from_str::<Value>(&managers)?}}))
 }
 
+/// Whether a ServiceAccount is as its controller creates it.
+fn is_blank(account: &Value) -> bool {
+    let fields = [
+        "/secrets",
+        "/imagePullSecrets",
+        "/automountServiceAccountToken",
+        "/metadata/labels",
+        "/metadata/annotations",
+    ];
+    fields.iter().all(|field| account.pointer(field).is_none())
+}
+
 impl Recreation<'_> {
     /// `all` is in the order of [`sanitize::rank`].
     pub(super) fn run(&self, all: &mut [Prepared<'_>]) -> Result<Tally> {
@@ -106,10 +124,19 @@ impl Recreation<'_> {
                 prepared.object["spec"]["volumeName"] = json!(volume);
             }
         }
-        let mut quotas: Vec<&Prepared<'_>> = Vec::new();
+        let (mut quotas, mut claims) = (Vec::<&Prepared<'_>>::new(), Vec::<&Prepared<'_>>::new());
         for prepared in &*all {
+            if sanitize::kind(prepared.line) == ("", "limitranges") {
+                // A claim that is older than a limit could no longer be bound.
+                claims.drain(..).try_for_each(|claim| {
+                    self.await_status(claim, "bound", |status| status["phase"] == "Bound")
+                })?;
+            }
             if sanitize::rank(prepared.line) > Rank::Limits {
-                quotas.drain(..).try_for_each(|quota| self.await_usage(quota))?;
+                // A quota limits nothing until its controller has counted the usage.
+                quotas.drain(..).try_for_each(|quota| {
+                    self.await_status(quota, "in force", |status| status["hard"].is_object())
+                })?;
             }
             let (object, is_created) = match self.ensure(prepared)? {
                 Ok(ensured) => ensured,
@@ -132,8 +159,17 @@ impl Recreation<'_> {
                         .iter()
                         .any(|entry| entry["manager"] == MANAGER)
             {
-                unfinished.push(prepared);
-                quotas.extend((sanitize::kind(prepared.line) == ("", "resourcequotas")).then_some(prepared));
+                let has_limits =
+                    prepared.object["spec"]["hard"].as_object().is_some_and(|hard| !hard.is_empty());
+                quotas.extend(
+                    (has_limits && sanitize::kind(prepared.line) == ("", "resourcequotas"))
+                        .then_some(prepared),
+                );
+                claims.extend(self.volume_of(prepared).flatten().map(|_| prepared));
+                match items(&prepared.line.object["metadata"]["ownerReferences"]) {
+                    [] => self.finish(prepared, &uids)?,
+                    _ => unfinished.push(prepared),
+                }
             }
         }
         for prepared in unfinished {
@@ -161,7 +197,7 @@ impl Recreation<'_> {
                 created => return Ok(created.map(|object| (object, true))),
             },
         };
-        if self.is_new && kind == ("", "serviceaccounts") {
+        if kind == ("", "serviceaccounts") && is_blank(&found) && !is_blank(object) {
             return Ok(request(api, "PATCH", &prepared.path(), object).map(|object| (object, true)));
         }
         if let Some(Some(volume)) =
@@ -203,17 +239,18 @@ impl Recreation<'_> {
         }
     }
 
-    /// A quota limits nothing until its controller has counted the usage.
-    fn await_usage(&self, quota: &Prepared<'_>) -> Result<()> {
-        let (begun, has_limits) =
-            (Instant::now(), quota.object["spec"]["hard"].as_object().is_some_and(|hard| !hard.is_empty()));
-        while has_limits
-            && get(self.api, &quota.path())?.is_some_and(|found| found["status"]["hard"].is_null())
-        {
+    fn await_status(
+        &self,
+        prepared: &Prepared<'_>,
+        state: &str,
+        is_reached: fn(&Value) -> bool,
+    ) -> Result<()> {
+        let begun = Instant::now();
+        while get(self.api, &prepared.path())?.is_some_and(|found| !is_reached(&found["status"])) {
             if begun.elapsed() > CONTROLLER_TIME_MAX {
                 eprintln!(
-                    "warning: {} is not in force yet: is the controller manager running?",
-                    quota.label()
+                    "warning: {} is not {state} yet: is the controller manager running?",
+                    prepared.label()
                 );
                 break;
             }

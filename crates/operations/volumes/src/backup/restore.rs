@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
 use isopod_cli::output::list;
-use isopod_repository::{Access, Backup};
+use isopod_repository::{Access, Backup, Error};
 
 use super::contents::Entry;
 use super::location::RepositoryFlags;
 use super::selection::Selection;
-use super::{claims, machine, namespace};
+use super::{claims, machine, namespace, record};
 use crate::cluster::Cluster;
 use crate::namespace_name;
 
@@ -68,7 +68,8 @@ pub(super) fn run(flags: &Flags, data_dir: &Path) -> Result<()> {
         false if flags.dry_run => None,
         false => isopod_backup::restored::require_stopped(data_dir).map(|()| None)?,
     };
-    let repository = flags.repository.location(data_dir)?.open(Access::Read)?;
+    let location = flags.repository.location(data_dir)?;
+    let repository = location.open(Access::Read)?;
     let (backups, own) = (repository.backups()?, cluster.as_ref().map(Cluster::id).transpose()?);
     let claims: Vec<String> =
         flags.claim.iter().map(|claim| crate::claim_label(claim, flags.namespace.as_deref())).collect();
@@ -79,17 +80,33 @@ pub(super) fn run(flags: &Flags, data_dir: &Path) -> Result<()> {
         })
     };
     let backup = flags.selection.find(&backups, &covers, own.as_deref())?;
-    match (&cluster, flags.namespace.as_deref()) {
+    let restored = match (&cluster, flags.namespace.as_deref()) {
         (None, _) => machine::restore(&repository, backup, &backups, flags, data_dir),
         (Some(cluster), Some(old)) if !only_volumes => {
             let new = flags.new_name.as_deref().unwrap_or(old);
             namespace::Restore { cluster, repository: &repository, backup, flags, old, new }.run()
         }
         (Some(cluster), _) => claims::restore(cluster, &repository, backup, &claims, flags),
-    }
+    };
+    restored.inspect_err(|error| {
+        if let Some(damage @ Error::Damaged(_)) = error.downcast_ref() {
+            record::health(data_dir, &location, &|health| health.check_error = Some(damage.to_string()));
+        }
+    })
 }
 
 impl Flags {
+    /// The result of restoring a volume; `None` if that turns out to be damaged, which is allowed.
+    pub(super) fn unless_damaged<T>(&self, label: &str, restored: Result<T>) -> Result<Option<T>> {
+        match restored {
+            Err(error) if self.allow_partial && matches!(error.downcast_ref(), Some(Error::Damaged(_))) => {
+                eprintln!("warning: {label} is not restored, and its pods will wait: {error}");
+                Ok(None)
+            }
+            restored => restored.map(Some).context(label.to_owned()),
+        }
+    }
+
     /// Fails if the backup lacks one of these volumes, unless that is allowed.
     pub(super) fn require_volumes(&self, backup: &Backup, entries: &[&Entry]) -> Result<()> {
         let missing = entries.iter().filter(|entry| !entry.is_unused && entry.saved(backup).is_none());

@@ -31,8 +31,8 @@ pub(super) struct DescribeFlags {
 }
 
 fn status(backup: &Backup) -> String {
-    let state = match (backup.damaged.is_empty(), backup.missing) {
-        (false, _) => "DAMAGED".to_owned(),
+    let state = match (backup.is_damaged(), backup.missing) {
+        (true, _) => "DAMAGED".to_owned(),
         (_, 0) => "whole".to_owned(),
         (_, missing) => format!("partial, {missing} missing"),
     };
@@ -44,6 +44,7 @@ fn summary(backup: &Backup) -> Value {
         |saved: &Saved| json!({"path": saved.place.path(), "node": saved.node(), "bytes": saved.bytes()});
     json!({"name": backup.name, "time": backup.time, "cluster": backup.scope.cluster, "clusterName": backup.cluster_name,
         "namespace": backup.scope.namespace, "missing": backup.missing, "skipped": backup.skipped,
+        "lostVolumes": backup.lost_volumes,
         "damaged": backup.damaged.iter().map(|place| place.path()).collect::<Vec<_>>(),
         "volumes": backup.volumes.iter().map(volume).collect::<Vec<_>>()})
 }

@@ -32,7 +32,7 @@ pub(super) fn place(
         return Ok(places);
     }
     let mut planner = Planner::read(cluster)?;
-    for group in cluster::groups(volumes.iter().map(|(volume, _)| *volume), pods) {
+    for group in cluster::placement_groups(volumes.iter().map(|(volume, _)| *volume), pods) {
         let trees = volumes
             .iter()
             .filter(|(volume, _)| group.iter().any(|own| own.name == volume.name))

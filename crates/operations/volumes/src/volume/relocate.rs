@@ -16,7 +16,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kube::ResourceExt;
 use kube::api::PostParams;
 
-use crate::cluster::{Cluster, Volume, groups, while_alive};
+use crate::cluster::{Cluster, Volume, placement_groups, while_alive};
 use crate::placement::Planner;
 use crate::progress::Progress;
 use crate::{namespace_name, now, objects, sanitize, wait, workloads};
@@ -65,7 +65,7 @@ pub(super) fn run(cluster: &Cluster, flags: &Flags) -> Result<()> {
     let volumes = cluster.volumes(&nodes, flags.namespace.as_deref())?;
     let is_named =
         |volume: &Volume| Some(volume.label()) == claim || Some(&volume.node) == flags.from.as_ref();
-    let mut groups = groups(&volumes, &cluster.present_and_future_pods(&volumes)?);
+    let mut groups = placement_groups(&volumes, &cluster.present_and_future_pods(&volumes)?);
     groups.retain(|group| group.iter().copied().any(is_named));
     if groups.is_empty() {
         claim.map_or(Ok(()), |claim| {
@@ -118,8 +118,9 @@ fn choose(cluster: &Cluster, group: &[&Volume], flags: &Flags) -> Result<String>
     let volumes = cluster.volumes(&cluster.nodes()?, namespace)?;
     let mut pods = cluster.present_and_future_pods(&volumes)?;
     // Replicas that are scaled down must still be able to run beside this one.
-    for other in
-        groups(&volumes, &pods).iter().filter(|other| other.iter().all(|volume| volume.name != group[0].name))
+    for other in placement_groups(&volumes, &pods)
+        .iter()
+        .filter(|other| other.iter().all(|volume| volume.name != group[0].name))
     {
         planner.assume(&other[0].node, other, &pods, false);
     }

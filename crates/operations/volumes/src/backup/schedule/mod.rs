@@ -8,7 +8,7 @@ mod timing;
 
 use std::path::Path;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use isopod_cli::output::format_error;
 use isopod_installation::node::hostname;
@@ -83,6 +83,12 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
+    /// Whether it makes backups of the same kind in the same repository, which a prune cannot tell from its own.
+    fn shares_backups(&self, other: &Self) -> bool {
+        self.location.place.to_string() == other.location.place.to_string()
+            && self.settings.namespace == other.settings.namespace
+    }
+
     fn retention(&self) -> Retention {
         self.retention
             .map_or(Retention { last: self.keep, ..Retention::default() }, |flags| flags.retention())
@@ -108,12 +114,7 @@ pub(super) fn set(flags: &Flags, data_dir: &Path) -> Result<()> {
         let own = schedules.get(&name).filter(|_| flags.repository == RepositoryFlags::default());
         let location =
             own.map_or_else(|| flags.repository.location(data_dir), |own| Ok(own.location.clone()))?;
-        // A wrong passphrase shows now, not at night.
-        location.open(if flags.repository == RepositoryFlags::default() {
-            Access::Add
-        } else {
-            Access::Create
-        })?;
+        require_repository(&location, flags.repository != RepositoryFlags::default())?;
         let has_periods = Retention { last: 0, ..flags.retention.retention() } != Retention::default();
         let keep = flags.retention.keep.map_or(DEFAULT_KEEP, |count| count as usize);
         let schedule = Schedule {
@@ -128,12 +129,19 @@ pub(super) fn set(flags: &Flags, data_dir: &Path) -> Result<()> {
             server: node.clone(),
             is_paused: false,
         };
+        if let Some((other, _)) =
+            schedules.iter().find(|(other, own)| **other != name && own.shares_backups(&schedule))
+        {
+            bail!(
+                "the schedule {other} makes and prunes the same backups: give one schedule several rules, such as --keep and --keep-daily"
+            );
+        }
         changed.insert(name, schedule);
     }
     for (name, paused) in
         schedules.iter().filter(|(name, schedule)| flags.resume && schedule.is_paused && is_named(name))
     {
-        paused.location.open(Access::Add)?;
+        require_repository(&paused.location, false)?;
         changed.insert(
             name.clone(),
             Schedule { is_paused: false, since: now(), server: node.clone(), ..paused.clone() },
@@ -152,6 +160,15 @@ pub(super) fn set(flags: &Flags, data_dir: &Path) -> Result<()> {
     }
     schedules.retain(|name, _| flags.off || is_named(name));
     show(&schedules, &record);
+    Ok(())
+}
+
+/// A wrong passphrase shows now, not at night. A lock only delays the first backup.
+fn require_repository(location: &Location, creates: bool) -> Result<()> {
+    match location.open(if creates { Access::Create } else { Access::Add }) {
+        Err(error) if matches!(error.downcast_ref(), Some(Error::Locked(_))) => eprintln!("warning: {error}"),
+        opened => drop(opened?),
+    }
     Ok(())
 }
 
@@ -218,7 +235,16 @@ pub(super) fn run_once(name: Option<&str>, data_dir: &Path) -> Result<()> {
     let location = Location { waits_for_locks: true, was_used: true, ..schedule.location.clone() };
     let verify_percent = schedule.verify_percent.unwrap_or(DEFAULT_VERIFY_PERCENT);
     let (scope, run) = create(&location, &schedule.settings, verify_percent, data_dir)?;
-    if let Err(error) = maintain::prune_to(&location, schedule.retention(), Some(&scope), data_dir) {
+    // Servers of an earlier release may have had such schedules.
+    let siblings =
+        schedules.values().filter(|other| other.shares_backups(&schedule)).map(Schedule::retention);
+    let retention = siblings.fold(schedule.retention(), |one, other| Retention {
+        last: one.last.max(other.last),
+        daily: one.daily.max(other.daily),
+        weekly: one.weekly.max(other.weekly),
+        monthly: one.monthly.max(other.monthly),
+    });
+    if let Err(error) = maintain::prune_to(&location, retention, Some(&scope), data_dir) {
         eprintln!("warning: failed to prune: {}", format_error(&error));
         if !matches!(error.downcast_ref(), Some(Error::DamagedBackups(_))) {
             record::health(data_dir, &location, &|health| health.prune_error = Some(format_error(&error)));
