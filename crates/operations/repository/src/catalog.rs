@@ -18,8 +18,6 @@ const NAMESPACE_TAG: &str = "namespace=";
 const CLUSTER_TAG: &str = "cluster=";
 const CLUSTER_NAME_TAG: &str = "cluster-name=";
 const CA_TAG: &str = "ca=";
-/// On a snapshot from which `restic repair snapshots` has cut lost data.
-const REPAIRED_TAG: &str = "repaired";
 /// The path of a draft's snapshot begins with it, so that restic's `--path` does not select a draft.
 pub(crate) const DRAFTS: &str = "/incomplete";
 
@@ -192,8 +190,6 @@ pub(crate) fn backups(snapshots: &[SnapshotFile]) -> Vec<Backup> {
         let text = |prefix| tag(&cluster.snapshot, prefix).map(str::to_owned);
         let expected = text(VOLUMES_TAG).and_then(|count| count.parse().ok()).unwrap_or(usize::MAX);
         let missing = expected.saturating_sub(trees.len());
-        let repaired =
-            trees.values().chain([&cluster]).filter(|saved| saved.snapshot.tags.contains(REPAIRED_TAG));
         Some(Backup {
             name: name.to_owned(),
             time: cluster.snapshot.time.timestamp(),
@@ -201,7 +197,7 @@ pub(crate) fn backups(snapshots: &[SnapshotFile]) -> Vec<Backup> {
             skipped: text(SKIPPED_TAG).and_then(|count| count.parse().ok()).unwrap_or(0),
             cluster_name: text(CLUSTER_NAME_TAG).unwrap_or_default(),
             ca: text(CA_TAG),
-            damaged: repaired.map(|saved| saved.place.clone()).collect(),
+            damaged: Vec::new(),
             lost_volumes: text(MISSING_TAG)
                 .and_then(|count| count.parse().ok())
                 .map_or(0, |count| missing.saturating_sub(count)),

@@ -28,6 +28,8 @@ const READS_MAX: usize = 2;
 pub enum Share {
     /// Those that have directories.
     Trees,
+    /// Those in which a read has met damage.
+    Suspects,
     /// All of them.
     All,
     /// Those that follow a [cursor](Verification::cursor), in a circle.
@@ -74,7 +76,18 @@ impl Repository {
     /// # Errors
     /// The store fails.
     pub fn backups(&self) -> Result<Vec<Backup>, Error> {
-        if self.shows_loss() { self.inspected_backups() } else { Ok(self.listed_backups()) }
+        if self.shows_loss() || self.has_rewritten_snapshots() {
+            self.inspected_backups()
+        } else {
+            Ok(self.listed_backups())
+        }
+    }
+
+    /// `restic repair snapshots` cuts lost data out of files, and leaves no other sign. `restic copy` leaves the same.
+    fn has_rewritten_snapshots(&self) -> bool {
+        self.snapshots
+            .iter()
+            .any(|snapshot| snapshot.original.is_some() && snapshot.tags.contains(catalog::OWN_TAG))
     }
 
     fn shows_loss(&self) -> bool {
@@ -96,9 +109,8 @@ impl Repository {
         let (mut backups, mut known) = (self.listed_backups(), HashMap::new());
         for backup in &mut backups {
             for saved in backup.volumes.iter().chain([&backup.cluster]) {
-                if !backup.damaged.contains(&saved.place)
-                    && !self.is_complete(&saved.snapshot.tree, 0, &mut known)?
-                {
+                let is_shortened = |bytes| saved.snapshot.original.is_some() && bytes < saved.bytes();
+                if self.complete_bytes(&saved.snapshot.tree, 0, &mut known)?.is_none_or(is_shortened) {
                     backup.damaged.push(saved.place.clone());
                 }
             }
@@ -106,26 +118,34 @@ impl Repository {
         Ok(backups)
     }
 
-    /// Whether a tree can be read, and packs have all its data.
-    fn is_complete(&self, id: &Id, depth: usize, known: &mut HashMap<Id, bool>) -> Result<bool, Error> {
-        if let Some(is_complete) = known.get(id) {
-            return Ok(*is_complete);
+    /// The length of a tree's files, if it can be read and packs have all their data.
+    fn complete_bytes(
+        &self,
+        id: &Id,
+        depth: usize,
+        known: &mut HashMap<Id, Option<u64>>,
+    ) -> Result<Option<u64>, Error> {
+        if let Some(bytes) = known.get(id) {
+            return Ok(*bytes);
         }
         let tree = match self.tree(id) {
-            Err(Error::Damaged(_)) => return Ok(false),
+            Err(Error::Damaged(_)) => return Ok(None),
             tree => tree?,
         };
-        let mut is_complete = depth <= DEPTH_MAX + ANCESTORS_MAX;
+        let mut total = (depth <= DEPTH_MAX + ANCESTORS_MAX).then_some(0_u64);
         for node in &tree.nodes {
+            let Some(sum) = total else { break };
+            let mut bytes = match node.subtree {
+                Some(subtree) => self.complete_bytes(&subtree, depth + 1, known)?,
+                None => Some(node.meta.size),
+            };
             for blob in node.content.iter().flatten() {
-                is_complete = is_complete && self.locate(BlobType::Data, blob)?.is_some();
+                bytes = self.locate(BlobType::Data, blob)?.and(bytes);
             }
-            if let Some(subtree) = node.subtree.filter(|_| is_complete) {
-                is_complete = self.is_complete(&subtree, depth + 1, known)?;
-            }
+            total = bytes.map(|bytes| sum.saturating_add(bytes));
         }
-        known.insert(*id, is_complete);
-        Ok(is_complete)
+        known.insert(*id, total);
+        Ok(total)
     }
 
     /// Compares packs with their hashes, and sets those aside that differ.
@@ -138,6 +158,7 @@ impl Repository {
         let mut chosen: Vec<usize> = in_state(PackState::Present).collect();
         match share {
             Share::All => {}
+            Share::Suspects => chosen.retain(|at| self.suspects.lock().contains(&packs[*at].id)),
             Share::Trees => chosen.retain(|at| packs[*at].has_trees),
             Share::After { cursor, percent, bytes_min } => {
                 let cursor: Id = cursor.parse().unwrap_or_default();
@@ -256,7 +277,7 @@ impl Repository {
             ));
         }
         if !self.shows_loss() && self.library_check(reads_data)?.is_empty() {
-            findings.damaged_backups = self.listed_backups().into_iter().filter(Backup::is_damaged).collect();
+            findings.damaged_backups = self.backups()?.into_iter().filter(Backup::is_damaged).collect();
             return Ok(findings);
         }
         let damaged_packs = self.verify(if reads_data { &Share::All } else { &Share::Trees })?.damaged_packs;
@@ -275,6 +296,14 @@ impl Repository {
         let found = self.backend.outcome(self.open.check(CheckOptions::default().read_data(reads_data)))?;
         // The library does not export the type of a finding's level. Its warnings are about leftovers that pruning removes.
         let errors = found.0.iter().filter(|(level, _)| format!("{level:?}") == "Error");
-        Ok(errors.map(|(_, error)| error.to_string()).collect())
+        let line = |text: String| {
+            text.split("Backtrace")
+                .next()
+                .unwrap_or_default()
+                .split_whitespace()
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
+        Ok(errors.map(|(_, error)| line(error.to_string())).collect())
     }
 }

@@ -46,9 +46,9 @@ impl Repository {
             .max_repack(LimitOption::Unlimited)
             .ignore_snaps(unneeded.clone());
         let before = self.stored_bytes()?;
-        let is_regular = !self.listed_backups().iter().any(Backup::is_damaged)
-            && !self.index.has_losses()
-            && self.index.count(PackState::Unindexed) == 0;
+        let is_regular = !self.index.has_losses()
+            && self.index.count(PackState::Unindexed) == 0
+            && !self.backups()?.iter().any(Backup::is_damaged);
         let plan = match is_regular.then(|| self.backend.outcome(self.open.prune_plan(&options))) {
             None | Some(Err(Error::Damaged(_))) => {
                 self.verify(&Share::Trees)?;

@@ -1,6 +1,7 @@
 //! Opens a repository, and reads its snapshots and blobs.
 
 use std::cell::RefCell;
+use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 
@@ -55,6 +56,8 @@ pub struct Repository {
     pub(crate) index: Index,
     /// The files of snapshots that cannot be decoded.
     pub(crate) unreadable_snapshots: Vec<Id>,
+    /// The packs in which a blob could not be decoded.
+    pub(crate) suspects: parking_lot::Mutex<HashSet<Id>>,
     pub(crate) access: Access,
     /// Whether it was created just now.
     pub is_new: bool,
@@ -133,6 +136,7 @@ impl Repository {
             lock: None,
             index: Index::default(),
             unreadable_snapshots: Vec::new(),
+            suspects: Default::default(),
             access,
             is_new,
             ignored_lock: None,
@@ -250,7 +254,10 @@ impl Repository {
             Some(length) => ZSTD.with_borrow_mut(|zstd| zstd.decompress(&plain, length.get() as usize).ok()),
             None => Some(plain),
         });
-        content.filter(|content| keys::hash(content) == *id).ok_or_else(|| damaged("has the wrong content"))
+        content.filter(|content| keys::hash(content) == *id).ok_or_else(|| {
+            self.suspects.lock().insert(*pack);
+            damaged("has the wrong content")
+        })
     }
 
     pub(crate) fn tree(&self, id: &Id) -> Result<Tree, Error> {

@@ -1,6 +1,6 @@
 //! Turns a saved object into one that can be created in a running cluster. Pure.
 //!
-//! What controllers derive is left out, as is what the cluster assigned: UIDs, addresses, nodes and volume names.
+//! What controllers derive is left out, as is what the cluster assigned: UIDs, nodes and the binding of claims.
 
 use std::collections::HashMap;
 
@@ -148,9 +148,6 @@ pub(crate) fn fresh(line: &Line, new: &str) -> Value {
     }
     match kind(line) {
         ("", "pods") => unschedule(&mut object),
-        ("", "services") if object["spec"]["clusterIP"] != "None" => {
-            remove(&mut object, "/spec", &["clusterIP", "clusterIPs"])
-        }
         ("", "secrets") if object["type"] == "kubernetes.io/service-account-token" => {
             remove(&mut object, "", &["data"]);
             remove(&mut object, "/metadata/annotations", &["kubernetes.io/service-account.uid"]);
@@ -259,13 +256,5 @@ mod tests {
             fresh(&bucket, "copy"),
             json!({"apiVersion": "example.com/v1", "metadata": {"namespace": "copy"}})
         );
-    }
-
-    #[test]
-    fn a_service_gets_a_new_cluster_ip_unless_it_is_headless() {
-        let spec = |ip: &str| {
-            fresh(&line("v1", "services", json!({"spec": {"clusterIP": ip}})), "shop")["spec"].clone()
-        };
-        assert_eq!([spec("10.43.0.9"), spec("None")], [json!({}), json!({"clusterIP": "None"})]);
     }
 }

@@ -24,18 +24,18 @@ const DERIVED: [&str; 6] = [
     "pods.metrics.k8s.io",
 ];
 /// The fields that the cluster assigns.
-const ASSIGNED: [&str; 8] = [
-    "uid",
-    "resourceVersion",
-    "creationTimestamp",
-    "generation",
-    "status",
+const ASSIGNED: [&str; 6] = ["uid", "resourceVersion", "creationTimestamp", "generation", "status", "time"];
+/// Those that differ in a copy too. `release` is Helm's record.
+const COPIED: [&str; 8] = [
+    "namespace",
     "clusterIP",
     "clusterIPs",
-    "time",
+    "ingressClassName",
+    "parentRefs",
+    "nodePort",
+    "meta.helm.sh/release-namespace",
+    "release",
 ];
-/// Those that differ in a copy too. `release` is Helm's record.
-const COPIED: [&str; 4] = ["namespace", "nodePort", "meta.helm.sh/release-namespace", "release"];
 const TEMPLATES: &str = r#"
 {apiVersion: v1, kind: ConfigMap, metadata: {name: note, namespace: {{ .Release.Namespace }}}, data: {text: "{{ .Values.text }}"}}
 ---

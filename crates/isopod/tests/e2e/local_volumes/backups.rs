@@ -173,6 +173,10 @@ fn a_restore_that_fails_lets_no_server_start_and_continues_when_it_is_repeated()
     )?;
     ensure!(started.err.contains("restoring a backup was interrupted"), "{started:?}");
 
+    ensure!(
+        it.must(&format!("backup list {REPOSITORY}"))?.contains("DAMAGED"),
+        "the restore has left its finding"
+    );
     fs::write(&pack, intact)?;
     let restored = isopod(&restore)?;
     let [volume] = &directories(&it.path("new"))[..] else { anyhow::bail!("{restored:?}") };

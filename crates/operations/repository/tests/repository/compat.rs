@@ -110,5 +110,5 @@ fn a_backup_from_which_restic_has_cut_lost_data_stays_damaged() {
     for repair in [&["repair", "index"][..], &["repair", "snapshots", "--forget"]] {
         assert!(restic(&fixture, repair).status.success());
     }
-    assert!(fixture.open(Access::Read).unwrap().backups().unwrap()[0].is_damaged());
+    assert_eq!(fixture.open(Access::Read).unwrap().backups().unwrap()[0].damaged, [crate::support::place()]);
 }

@@ -17,6 +17,8 @@ fn copy_missing(from: &Path, to: &Path, depth: usize) -> io::Result<usize> {
     if from.is_file() && to.symlink_metadata().is_err() {
         isopod_pki::write_private(to, &fs::read(from)?).map_err(io::Error::other)?;
         copied = 1;
+    } else if from.is_file() && fs::read(to).ok() != Some(fs::read(from)?) {
+        eprintln!("warning: {} differs from the backup's, and stays; the server will apply it", to.display());
     } else if from.is_dir() && depth < DEPTH_MAX {
         isopod_pki::make_directory(to).map_err(io::Error::other)?;
         for entry in fs::read_dir(from)? {

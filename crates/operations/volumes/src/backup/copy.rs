@@ -16,6 +16,8 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// The groups of the objects that install others, in the namespace that their source names.
 const INSTALLERS: [&str; 4] =
     ["kustomize.toolkit.fluxcd.io", "helm.toolkit.fluxcd.io", "helm.cattle.io", "kappctrl.k14s.io"];
+/// No controller serves the Ingresses of this class.
+const NO_CLASS: &str = "disabled-in-copy";
 /// Paths of a node that hold no application's data.
 const SYSTEM_PATHS: [&str; 9] =
     ["/dev", "/etc", "/lib", "/proc", "/run", "/sys", "/usr", "/var/run", "/var/lib/kubelet"];
@@ -26,6 +28,8 @@ pub(super) struct Isolation<'a> {
     /// The API groups and kinds that have namespaces.
     pub(super) namespaced: HashSet<(String, String)>,
     pub(super) shares_host_paths: bool,
+    /// Whether the original is in the same cluster, where the two would compete for hosts.
+    pub(super) has_original: bool,
 }
 
 impl Isolation<'_> {
@@ -56,6 +60,17 @@ impl Isolation<'_> {
             }
             return Ok(warnings);
         }
+        if self.has_original && (group, resource) == ("networking.k8s.io", "ingresses") {
+            remove(object, "/metadata/annotations", &["kubernetes.io/ingress.class"]);
+            object["spec"]["ingressClassName"] = NO_CLASS.into();
+            warnings.push(format!("it has the class {NO_CLASS}: change its hosts, and then its class"));
+        } else if self.has_original
+            && group == "gateway.networking.k8s.io"
+            && object["spec"]["parentRefs"].is_array()
+        {
+            remove(object, "/spec", &["parentRefs"]);
+            warnings.push("it has no parentRefs: change its hostnames, and then attach it".to_owned());
+        }
         let decoded = object["data"]
             .as_object()
             .filter(|_| resource == "secrets")
@@ -82,11 +97,37 @@ impl Isolation<'_> {
             remove(object, "/spec", &["healthCheckNodePort", "externalIPs", "loadBalancerIP"]);
             items_mut(object, "/spec/ports").for_each(|port| remove(port, "", &["nodePort"]));
         }
+        if object["kind"] == "Service" && object["spec"]["clusterIP"] != "None" {
+            remove(object, "/spec", &["clusterIP", "clusterIPs"]);
+        }
+        if let Some(volume) =
+            object["spec"]["volumeName"].as_str().filter(|_| object["kind"] == "PersistentVolumeClaim")
+        {
+            object["spec"]["volumeName"] = format!("{}-{volume}", self.new).into();
+        }
+        if object["kind"] == "NetworkPolicy" {
+            self.rename_in_selectors(&mut object["spec"]);
+        }
         let mut replaced = Vec::new();
         if !self.shares_host_paths {
             replace_shared_volumes(object, &mut replaced);
         }
         replaced
+    }
+
+    /// Makes the selectors that name the original's namespace name the copy's.
+    fn rename_in_selectors(&self, value: &mut Value) {
+        const NAME: &str = "kubernetes.io/metadata.name";
+        let names: Vec<&mut Value> = match value {
+            _ if value["key"] == NAME => items_mut(value, "/values").collect(),
+            _ if value[NAME].is_string() => vec![&mut value[NAME]],
+            Value::Object(fields) => {
+                return fields.values_mut().for_each(|field| self.rename_in_selectors(field));
+            }
+            Value::Array(all) => return all.iter_mut().for_each(|item| self.rename_in_selectors(item)),
+            _ => return,
+        };
+        names.into_iter().filter(|name| **name == self.old).for_each(|name| *name = json!(self.new));
     }
 
     /// Replaces the original's namespace wherever it says to whom an object belongs.
@@ -151,7 +192,7 @@ pub(super) mod tests {
 
     pub(in crate::backup) fn isolation() -> Isolation<'static> {
         let namespaced = HashSet::from([(String::new(), "ConfigMap".to_owned())]);
-        Isolation { old: "shop", new: "copy", namespaced, shares_host_paths: false }
+        Isolation { old: "shop", new: "copy", namespaced, shares_host_paths: false, has_original: true }
     }
 
     fn apply(resource: &str, mut object: Value) -> Result<(Value, usize), String> {
@@ -183,5 +224,26 @@ pub(super) mod tests {
         );
         assert_eq!(warnings, 2);
         assert!(apply("applications", json!({"apiVersion": "argoproj.io/v1alpha1"})).is_err());
+    }
+
+    #[test]
+    fn a_copy_takes_no_host_address_volume_or_peer_of_its_original() {
+        let spec = |resource, kind: &str, spec: Value| {
+            apply(resource, json!({"apiVersion": "networking.k8s.io/v1", "kind": kind, "spec": spec}))
+                .unwrap()
+                .0["spec"]
+                .clone()
+        };
+        assert_eq!(spec("ingresses", "Ingress", json!({})), json!({"ingressClassName": NO_CLASS}));
+        assert_eq!(spec("services", "Service", json!({"clusterIP": "10.43.0.9"})), json!({}));
+        assert_eq!(
+            spec("persistentvolumeclaims", "PersistentVolumeClaim", json!({"volumeName": "nfs"})),
+            json!({"volumeName": "copy-nfs"})
+        );
+        let peers = |name| json!([{"matchLabels": {"kubernetes.io/metadata.name": name}}, {"key": "kubernetes.io/metadata.name", "values": [name, "other"]}]);
+        assert_eq!(
+            spec("networkpolicies", "NetworkPolicy", json!({"from": peers("shop")})),
+            json!({"from": peers("copy")})
+        );
     }
 }

@@ -99,15 +99,7 @@ pub(super) fn create(
         namespace: settings.namespace.clone(),
         ..Run::default()
     };
-    let cluster_name = name.map_or_else(hostname, Ok)?;
-    let maker = Maker {
-        cluster: &cluster,
-        settings,
-        data_dir,
-        scope: &scope,
-        cluster_name: &cluster_name,
-        record: &record,
-    };
+    let mut cluster_name = name;
     let mut health = None;
     let made = open(location, &record).and_then(|mut repository| {
         let known = record.repositories.get(&run.repository).filter(|_| !repository.is_new);
@@ -119,6 +111,18 @@ pub(super) fn create(
         read_back(&mut repository, if health.check_error.is_some() { 100 } else { verify_percent }, health);
         health.check_error =
             vanished.inspect(|fault| eprintln!("warning: {fault}")).or(health.check_error.take());
+        let listed =
+            repository.listed_backups().into_iter().rfind(|backup| backup.scope.cluster == scope.cluster);
+        let name =
+            cluster_name.take().or(listed.map(|backup| backup.cluster_name)).map_or_else(hostname, Ok)?;
+        let maker = Maker {
+            cluster: &cluster,
+            settings,
+            data_dir,
+            scope: &scope,
+            cluster_name: cluster_name.insert(name),
+            record: &record,
+        };
         let entries = maker.make(&mut repository, &work.files(), &mut run)?;
         report_losses(&repository, health)?;
         Ok(entries)
@@ -127,7 +131,7 @@ pub(super) fn create(
     let add = |record: &mut Record| {
         record.runs.insert(0, run.clone());
         record.repositories.extend(health.clone().map(|health| (run.repository.clone(), health)));
-        record.cluster_name = Some(cluster_name.clone());
+        record.cluster_name = cluster_name.clone().or(record.cluster_name.take());
     };
     let marked = wait(record::mark_volumes(&cluster.api, &run, made.as_deref().unwrap_or_default()));
     if let Err(error) = wait(record::update(&cluster.api, &add)).and(marked) {
@@ -141,6 +145,11 @@ fn open(location: &Location, record: &Record) -> Result<Repository> {
     let place = location.place.to_string();
     let is_scheduled =
         location.waits_for_locks || record.schedules.values().any(|state| state.repository == place);
+    ensure!(
+        !record.schedules.values().any(|state| state.repository == place && state.is_paused),
+        "this cluster was restored, and its backups would count as the original's: if that is gone, run `isopod backup \
+         schedule --resume`; otherwise use another repository"
+    );
     let earlier = record.runs.iter().find(|run| run.repository == place && run.error.is_none());
     let location = Location { was_used: is_scheduled || earlier.is_some(), ..location.clone() };
     let repository = location.open(if is_scheduled { Access::Add } else { Access::Create }).map_err(
@@ -151,11 +160,6 @@ fn open(location: &Location, record: &Record) -> Result<Repository> {
             _ => error,
         },
     )?;
-    if record.schedules.values().any(|state| state.repository == place && state.is_paused) {
-        eprintln!(
-            "warning: this cluster was restored; if its original still runs, this backup becomes the latest of both"
-        );
-    }
     if let Some(run) = earlier.filter(|_| repository.is_new) {
         eprintln!(
             "warning: backup {} was made to {place}, whose repository is gone: is its disk mounted?",

@@ -54,7 +54,9 @@ impl Restore<'_> {
             list(&manifest.unlisted)
         );
         let left_out = sanitize::leave_out(&mut lines);
-        lines.sort_by_key(sanitize::rank);
+        lines.sort_by_cached_key(|line| {
+            (sanitize::rank(line), text(&line.object["metadata"]["creationTimestamp"]).to_owned())
+        });
         let entries = claimed(&manifest, old, &lines, &left_out);
         flags.require_volumes(backup, &entries)?;
         let mut prepared = self.prepare(&lines)?;
@@ -64,6 +66,23 @@ impl Restore<'_> {
             found.as_ref().is_none_or(|found| found["metadata"]["deletionTimestamp"].is_null()),
             "namespace {new} is still being deleted"
         );
+        if let Some(found) = &found {
+            let saved = namespace["metadata"]["labels"]
+                .as_object()
+                .into_iter()
+                .flatten()
+                .filter(|(key, _)| *key != "kubernetes.io/metadata.name");
+            let lacking: Vec<String> = saved
+                .filter(|(key, value)| found["metadata"]["labels"][*key] != **value)
+                .map(|(key, value)| format!("{key}={}", text(value)))
+                .collect();
+            if !lacking.is_empty() {
+                eprintln!(
+                    "warning: namespace {new} exists, and does not get the labels {}",
+                    lacking.join(" ")
+                );
+            }
+        }
         let uid = found.as_ref().map_or("", |found| text(&found["metadata"]["uid"]));
         let mut volumes: BTreeMap<String, Option<String>> =
             entries.iter().filter(|entry| entry.is_unused).map(|entry| (entry.claim.clone(), None)).collect();
@@ -119,6 +138,7 @@ impl Restore<'_> {
                 new: self.new,
                 namespaced: objects::namespaced_kinds(api)?,
                 shares_host_paths: self.flags.share_host_paths,
+                has_original: get(api, &format!("{NAMESPACES}/{}", url_segment(self.old)))?.is_some(),
             }),
         };
         for line in lines {

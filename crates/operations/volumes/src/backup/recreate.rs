@@ -125,6 +125,7 @@ impl Recreation<'_> {
             }
         }
         let (mut quotas, mut claims) = (Vec::<&Prepared<'_>>::new(), Vec::<&Prepared<'_>>::new());
+        let mut recent_hosts = Vec::new();
         for prepared in &*all {
             if sanitize::kind(prepared.line) == ("", "limitranges") {
                 // A claim that is older than a limit could no longer be bound.
@@ -137,6 +138,16 @@ impl Recreation<'_> {
                 quotas.drain(..).try_for_each(|quota| {
                     self.await_status(quota, "in force", |status| status["hard"].is_object())
                 })?;
+            }
+            if sanitize::kind(prepared.line) == ("networking.k8s.io", "ingresses") {
+                let hosts: Vec<&Value> =
+                    items(&prepared.object["spec"]["rules"]).iter().map(|rule| &rule["host"]).collect();
+                // The oldest Ingress of a host wins a conflict, and ages are in seconds.
+                if hosts.iter().any(|host| recent_hosts.contains(host)) {
+                    pause(Duration::from_secs(1));
+                    recent_hosts.clear();
+                }
+                recent_hosts.extend(hosts);
             }
             let (object, is_created) = match self.ensure(prepared)? {
                 Ok(ensured) => ensured,
@@ -208,34 +219,43 @@ impl Recreation<'_> {
         Ok(Ok((found, false)))
     }
 
+    /// A Service gets other addresses and ports if its own are not to be had.
     fn create(&self, prepared: &Prepared<'_>) -> Result<Value, kube::Error> {
-        let (collection, object) = (prepared.collection(), &prepared.object);
-        match create(self.api, &collection, object) {
-            Err(kube::Error::Api(status))
-                if status.code == 422 && status.message.contains("port is already allocated") =>
-            {
-                eprintln!(
-                    "warning: {} gets new node ports, since another Service has taken one of its own",
-                    prepared.label()
-                );
-                let mut object = object.clone();
-                sanitize::remove(&mut object, "/spec", &["healthCheckNodePort"]);
-                items_mut(&mut object, "/spec/ports")
-                    .for_each(|port| sanitize::remove(port, "", &["nodePort"]));
-                create(self.api, &collection, &object)
+        let (collection, mut object) = (prepared.collection(), prepared.object.clone());
+        if sanitize::is_claim(prepared.line)
+            && self.volume_of(prepared).is_none()
+            && object["spec"]["volumeName"].is_string()
+        {
+            let volume = text(&object["spec"]["volumeName"]).escape_debug();
+            eprintln!(
+                "warning: the backup has no files of {}, which waits for the PersistentVolume {volume}",
+                prepared.label()
+            );
+        }
+        loop {
+            let (created, refused) = (create(self.api, &collection, &object), object.clone());
+            match &created {
+                Err(kube::Error::Api(status))
+                    if status.code == 422 && sanitize::kind(prepared.line) == ("", "services") =>
+                {
+                    if status.message.contains("clusterIP") && object["spec"]["clusterIP"] != "None" {
+                        sanitize::remove(&mut object, "/spec", &["clusterIP", "clusterIPs"]);
+                    } else if status.message.contains("odePort") {
+                        sanitize::remove(&mut object, "/spec", &["healthCheckNodePort"]);
+                        items_mut(&mut object, "/spec/ports")
+                            .for_each(|port| sanitize::remove(port, "", &["nodePort"]));
+                    }
+                    if object == refused {
+                        return created;
+                    }
+                    eprintln!(
+                        "warning: {} gets another address or port: {}",
+                        prepared.label(),
+                        status.message.escape_debug()
+                    );
+                }
+                _ => return created,
             }
-            Ok(created)
-                if sanitize::is_claim(prepared.line)
-                    && self.volume_of(prepared).is_none()
-                    && object["spec"]["volumeName"].is_string() =>
-            {
-                eprintln!(
-                    "warning: the backup has no files of claim {}, which waits for its old volume",
-                    prepared.name()
-                );
-                Ok(created)
-            }
-            created => created,
         }
     }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
 use isopod_cli::output::list;
-use isopod_repository::{Access, Backup, Error};
+use isopod_repository::{Access, Backup, Error, Share};
 
 use super::contents::Entry;
 use super::location::RepositoryFlags;
@@ -69,7 +69,7 @@ pub(super) fn run(flags: &Flags, data_dir: &Path) -> Result<()> {
         false => isopod_backup::restored::require_stopped(data_dir).map(|()| None)?,
     };
     let location = flags.repository.location(data_dir)?;
-    let repository = location.open(Access::Read)?;
+    let mut repository = location.open(Access::Read)?;
     let (backups, own) = (repository.backups()?, cluster.as_ref().map(Cluster::id).transpose()?);
     let claims: Vec<String> =
         flags.claim.iter().map(|claim| crate::claim_label(claim, flags.namespace.as_deref())).collect();
@@ -88,6 +88,13 @@ pub(super) fn run(flags: &Flags, data_dir: &Path) -> Result<()> {
         }
         (Some(cluster), _) => claims::restore(cluster, &repository, backup, &claims, flags),
     };
+    // The repository then shows the damage to other commands, unless it is read-only.
+    if let Some(Ok(verified)) = (!flags.dry_run).then(|| repository.verify(&Share::Suspects)) {
+        verified
+            .damaged_packs
+            .iter()
+            .for_each(|path| eprintln!("warning: {path} was damaged, and is now in damaged/"));
+    }
     restored.inspect_err(|error| {
         if let Some(damage @ Error::Damaged(_)) = error.downcast_ref() {
             record::health(data_dir, &location, &|health| health.check_error = Some(damage.to_string()));
