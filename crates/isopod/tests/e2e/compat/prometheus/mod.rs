@@ -60,7 +60,12 @@ fn kube_prometheus_has_data_and_alerts_on_faults_only() -> Result<()> {
     let prometheus = Prometheus::start(&cluster, &host)?;
     let mut test = MonitoredCluster { cluster: &cluster, prometheus, queries: stock::queries()?, rounds: 0 };
 
-    until("every target is up", TIMEOUT, || test.targets_are_up())?;
+    until("every target is up", TIMEOUT, || test.targets_are_up()).with_context(|| {
+        let objects =
+            cluster.kubectl(&["get", "-n=monitoring", "daemonsets,pods,endpointslices,events", "-owide"]);
+        objects.unwrap_or_default()
+            + &cluster.kubectl(&["logs", "-n=monitoring", "prometheus"]).unwrap_or_default()
+    })?;
     test.stays_healthy()?;
 
     cluster.apply(&include_str!("faults.yaml").replace("BUSYBOX", BUSYBOX))?;
