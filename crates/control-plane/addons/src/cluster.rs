@@ -4,9 +4,9 @@ use std::collections::HashMap;
 
 use http::Method;
 use isopod_api::keys::{ADDON, PRUNE};
+use isopod_api::names::{url_encode, url_segment};
 use isopod_api::object::Object;
 use isopod_api::{Value, json};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use crate::manifest::ObjectId;
 use crate::merge::{Merged, merge};
@@ -26,7 +26,6 @@ const REPLACED: [(&str, &str, &str); 4] = [
     ("batch", "Job", "spec.template"),
 ];
 const JSON: &str = "application/json";
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// Why a request about an object failed.
 #[derive(Debug, thiserror::Error)]
@@ -55,19 +54,18 @@ pub(crate) struct Resource {
     pub(crate) is_namespaced: bool,
 }
 
-fn escape(name: &str) -> String {
-    utf8_percent_encode(name, ESCAPED).to_string()
-}
-
 impl Resource {
     fn collection(&self, id: &ObjectId) -> String {
-        let scope =
-            if self.is_namespaced { format!("/namespaces/{}", escape(&id.namespace)) } else { String::new() };
+        let scope = if self.is_namespaced {
+            format!("/namespaces/{}", url_segment(&id.namespace))
+        } else {
+            String::new()
+        };
         format!("{}{scope}/{}", self.root, self.plural)
     }
 
     fn path(&self, id: &ObjectId) -> String {
-        format!("{}/{}", self.collection(id), escape(&id.name))
+        format!("{}/{}", self.collection(id), url_segment(&id.name))
     }
 }
 
@@ -204,7 +202,7 @@ impl Cluster {
     }
 
     fn query(&self) -> String {
-        format!("fieldManager={}&fieldValidation=Strict", escape(&self.manager))
+        format!("fieldManager={}&fieldValidation=Strict", url_encode(&self.manager))
     }
 
     /// Uses server-side apply or, if that refuses the object, an update.

@@ -2,19 +2,10 @@
 
 use http::{Method, Request};
 use isopod_api::json;
-use isopod_api::names::url_segment;
+use isopod_api::names::{url_encode, url_segment};
 use isopod_api::status::Reason;
 use isopod_controller_manager_core::plan::{ApiError, PatchKind, Propagation, Resource, Target, Write};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ListMeta, ObjectMeta};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-
-/// The bytes that are escaped in a query value.
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':');
-
-/// Unlike a name, a value may have slashes, as the keys of a label selector do.
-fn push_query_value(path: &mut String, value: &str) {
-    path.extend(utf8_percent_encode(value, ESCAPED));
-}
 
 fn push_segment(path: &mut String, segment: &str) {
     path.push_str(&url_segment(segment));
@@ -136,7 +127,7 @@ pub(crate) async fn metadata_page(
     let mut path = format!("{}?limit={limit}", path(&all, None));
     if let Some(token) = token {
         path.push_str("&continue=");
-        push_query_value(&mut path, token);
+        path.push_str(&url_encode(token));
     }
     let continues = |metadata: &ListMeta| metadata.continue_.as_ref().is_some_and(|token| !token.is_empty());
     match client.request::<MetadataPage>(read(path, PARTIAL_LIST)).await {
@@ -159,7 +150,7 @@ pub(crate) async fn get<K: serde::de::DeserializeOwned>(
         path.push(if index == 0 { '?' } else { '&' });
         path.push_str(name);
         path.push('=');
-        push_query_value(&mut path, value);
+        path.push_str(&url_encode(value));
     }
     client.request(read(path, "application/json")).await.map_err(error)
 }
@@ -240,7 +231,7 @@ pub(crate) fn of(write: &Write) -> Request<Vec<u8>> {
                 PatchKind::Strategic => "application/strategic-merge-patch+json",
                 PatchKind::Apply(manager) => {
                     path.push_str("?force=true&fieldManager=");
-                    push_query_value(&mut path, manager);
+                    path.push_str(&url_encode(manager));
                     "application/apply-patch+yaml"
                 }
             };
@@ -320,13 +311,6 @@ mod tests {
         let page = metadata_page(&client, &secrets, 2, Some("old")).await.expect("a page");
         assert_eq!((page.objects().count(), page.metadata.continue_.as_deref()), (0, Some("new")));
         assert!(metadata_page(&client, &secrets, 2, Some("other")).await.is_err());
-    }
-
-    #[test]
-    fn a_slash_in_a_query_value_is_escaped_once() {
-        let mut query = String::new();
-        push_query_value(&mut query, "app.kubernetes.io/name=web");
-        assert_eq!(query, "app.kubernetes.io%2Fname%3Dweb");
     }
 
     #[test]

@@ -157,8 +157,7 @@ pub(crate) fn list(
             (object["apiVersion"], object["kind"]) = (api_version.into(), kind.into());
             each(object)?;
         }
-        token =
-            url::form_urlencoded::byte_serialize(text(&page["metadata"]["continue"]).as_bytes()).collect();
+        token = isopod_api::names::url_encode(text(&page["metadata"]["continue"]));
         if token.is_empty() {
             return Ok(());
         }

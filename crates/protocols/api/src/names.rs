@@ -304,6 +304,15 @@ pub fn is_http_header_name(value: &str) -> Vec<String> {
     )]
 }
 
+/// Percent-encodes all but the unreserved characters of RFC 3986, as the value of a query parameter needs it.
+pub fn url_encode(text: &str) -> String {
+    let escape = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(escape).collect()
+}
+
 /// Escapes a name for one segment of a URL's path. The API server decodes a path before it splits it, so what
 /// [cannot be a segment](is_path_segment_name) is escaped twice, and then names no object.
 pub fn url_segment(name: &str) -> std::borrow::Cow<'_, str> {
@@ -398,5 +407,13 @@ mod tests {
     fn url_segments_cannot_end_the_path_or_leave_it() {
         let escaped = ["system:web-0.a", "a?b#c é", "../x", "..", "%2F"].map(url_segment);
         assert_eq!(escaped, ["system:web-0.a", "a%3Fb%23c%20%C3%A9", "..%252Fx", "%252E%252E", "%252F"]);
+    }
+
+    #[test]
+    fn query_values_are_escaped_once() {
+        assert_eq!(
+            url_encode("app.kubernetes.io/name=a b&ü%"),
+            "app.kubernetes.io%2Fname%3Da%20b%26%C3%BC%25"
+        );
     }
 }

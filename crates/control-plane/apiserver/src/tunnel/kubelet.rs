@@ -6,11 +6,11 @@ use std::sync::Arc;
 use http::{Request, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use isopod_api::field::{Error, Path};
+use isopod_api::names::url_encode;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_api::well_known::FAKE_NODE;
 use isopod_api::{Value, json};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rustls::pki_types::ServerName;
 
 use super::{
@@ -38,14 +38,6 @@ const LOG_PARAMETERS: &[&str] = &[
     "tailLines",
     "timestamps",
 ];
-
-/// Everything but the unreserved characters of RFC 3986.
-const QUERY_VALUE: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-
-/// Percent-encodes a query value.
-pub(super) fn encode(text: &str) -> String {
-    utf8_percent_encode(text, QUERY_VALUE).to_string()
-}
 
 impl ApiServer {
     /// The kubelet of a node.
@@ -151,11 +143,11 @@ pub(crate) async fn serve(
             _ => Err(Status::bad_request(format!("pod {} does not have a host assigned", info.name))),
         };
     }
-    let place = format!("{}/{}", encode(&info.namespace), encode(&info.name));
+    let place = format!("{}/{}", url_encode(&info.namespace), url_encode(&info.name));
     let path = match sub {
-        "log" => format!("/containerLogs/{place}/{}", encode(&container)),
-        "exec" => format!("/exec/{place}/{}", encode(&container)),
-        "attach" => format!("/attach/{place}/{}", encode(&container)),
+        "log" => format!("/containerLogs/{place}/{}", url_encode(&container)),
+        "exec" => format!("/exec/{place}/{}", url_encode(&container)),
+        "attach" => format!("/attach/{place}/{}", url_encode(&container)),
         _ => format!("/portForward/{place}"),
     };
     let query = query(ctx, sub, &options);
@@ -171,7 +163,7 @@ fn query(ctx: &Ctx, sub: &str, options: &Value) -> String {
     match sub {
         "log" => {
             for name in LOG_PARAMETERS.iter().filter(|n| ctx.query.has(n)) {
-                pairs.push(format!("{name}={}", encode(ctx.query.get(name))));
+                pairs.push(format!("{name}={}", url_encode(ctx.query.get(name))));
             }
         }
         "portforward" => pairs.extend(list("ports").map(|port| format!("port={port}"))),
@@ -185,7 +177,7 @@ fn query(ctx: &Ctx, sub: &str, options: &Value) -> String {
             }
             if sub == "exec" {
                 pairs.extend(
-                    list("command").filter_map(Value::as_str).map(|c| format!("command={}", encode(c))),
+                    list("command").filter_map(Value::as_str).map(|c| format!("command={}", url_encode(c))),
                 );
             }
         }
@@ -293,11 +285,6 @@ mod tests {
         };
         let nodes = [node("kwok.x-k8s.io/node", 0), node("kwok.x-k8s.io/node", 10247), node("other", 0)];
         assert_eq!(nodes.each_ref().map(is_simulated), [true, false, false]);
-    }
-
-    #[test]
-    fn reserved_and_non_ascii_characters_are_percent_encoded() {
-        assert_eq!(encode("a b/ü"), "a%20b%2F%C3%BC");
     }
 
     #[test]

@@ -71,7 +71,8 @@ pub(crate) async fn serve(
     let path = match options["path"].as_str().unwrap_or_default() {
         admitted if admitted == connect::proxied_path(ctx) => format!("{rest}{slash}"),
         mutated => {
-            Vec::from_iter(mutated.trim_start_matches('/').split('/').map(super::kubelet::encode)).join("/")
+            Vec::from_iter(mutated.trim_start_matches('/').split('/').map(isopod_api::names::url_encode))
+                .join("/")
         }
     };
     let mut request = Request::new(body);

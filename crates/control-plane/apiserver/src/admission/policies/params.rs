@@ -7,10 +7,10 @@ use std::time::Duration;
 use isopod_api::Value;
 use isopod_api::convert::convert;
 use isopod_api::facts::builtin;
+use isopod_api::names::url_segment;
 use isopod_api::object::{Object, split_api_version};
 use isopod_api::selector::LabelSelector;
 use isopod_api::status::Status;
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 use super::error::{PolicyError, UnknownParamKind};
 use super::text;
@@ -21,8 +21,6 @@ pub(super) const DEFINITIONS: (&str, &str) = ("apiextensions.k8s.io", "customres
 
 /// How long an extension API server may take to return parameters, which is the default timeout of a webhook.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// The characters that are escaped in a path segment.
-const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// The kind of a policy's parameters.
 #[derive(Debug, Clone)]
@@ -129,7 +127,7 @@ impl ParamKind {
         let mut path = "/apis".to_owned();
         for segment in segments.into_iter().filter(|segment| !segment.is_empty()) {
             path.push('/');
-            path.extend(utf8_percent_encode(segment, SEGMENT));
+            path.push_str(&url_segment(segment));
         }
         let server =
             objects.loopback().ok_or_else(|| Status::service_unavailable("the server is stopping"))?;
