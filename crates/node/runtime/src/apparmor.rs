@@ -105,7 +105,7 @@ impl AppArmor {
                 "apparmor_parser not found; it is needed to load AppArmor profiles (package apparmor)";
             Error::Precondition(message.to_owned())
         })?;
-        let ran = run(parser, profile).what(|| format!("run {}", parser.display()))?;
+        let ran = run(parser, profile, PARSER_TIMEOUT).what(|| format!("run {}", parser.display()))?;
         match ran.status.success() {
             true => Ok(()),
             false => Err(Error::Precondition(format!(
@@ -133,7 +133,7 @@ fn requested(security: &LinuxContainerSecurityContext) -> Result<Option<Security
 }
 
 /// Loads or replaces a profile from its text, without caching the compiled form.
-fn run(parser: &Path, profile: &str) -> std::io::Result<std::process::Output> {
+fn run(parser: &Path, profile: &str, limit: Duration) -> std::io::Result<std::process::Output> {
     let mut child = Command::new(parser)
         .args(["--skip-cache", "--replace"])
         .stdin(Stdio::piped())
@@ -141,7 +141,7 @@ fn run(parser: &Path, profile: &str) -> std::io::Result<std::process::Output> {
         .stderr(Stdio::piped())
         .spawn()?;
     let written = child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(profile.as_bytes()));
-    let deadline = Instant::now() + PARSER_TIMEOUT;
+    let deadline = Instant::now() + limit;
     while child.try_wait()?.is_none() {
         if Instant::now() >= deadline {
             return child.kill().and_then(|()| child.wait()).and(Err(std::io::ErrorKind::TimedOut.into()));
@@ -272,5 +272,12 @@ mod tests {
         let (_dir, machine) = machine("Y\n", Some("echo 'syntax error, line 3' >&2; exit 1"));
         let refused = machine.profile(&security_context(None, "", false)).unwrap_err();
         assert!(refused.to_string().ends_with("syntax error, line 3"), "{refused}");
+    }
+
+    #[test]
+    fn a_parser_that_hangs_is_killed() {
+        let (_dir, on) = machine("Y\n", Some("exec sleep 3600"));
+        let error = run(&on.parser.unwrap(), "", Duration::from_millis(10)).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::TimedOut);
     }
 }

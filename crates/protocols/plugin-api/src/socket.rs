@@ -254,4 +254,13 @@ mod tests {
         assert_eq!(error.code, Code::Unavailable);
         assert!(error.message.contains("No such file"), "{error}");
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn call_to_a_plugin_that_does_not_answer_exceeds_its_deadline() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("stuck.sock");
+        let _silent = std::os::unix::net::UnixListener::bind(&path).unwrap();
+        let answer: Result<(), _> = Socket::new(&path).call("/a.B/C", &(), Duration::from_secs(2)).await;
+        assert_eq!(answer.unwrap_err().code, Code::DeadlineExceeded);
+    }
 }

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, reason = "a test may panic")]
 
 mod compat;
+mod damaged_keys;
 mod odd_servers;
 
 use isopod_client::{Clock, SystemClock};

@@ -113,4 +113,12 @@ mod tests {
         mounts::unmount_below(&at).unwrap();
         again.unwrap();
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_mount_that_hangs_times_out() {
+        let tmp = tempfile::tempdir().unwrap();
+        let outcome = mount_by("sleep", &["3600".to_owned()], tmp.path(), &CancellationToken::new()).await;
+        let Err(Error::RunMount { source, .. }) = outcome else { panic!("{outcome:?}") };
+        assert_eq!(source.kind(), std::io::ErrorKind::TimedOut);
+    }
 }

@@ -118,4 +118,15 @@ mod tests {
             assert!(error.to_string().contains("open has mode 0777"), "{error}");
         }
     }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_plugin_that_does_not_answer_times_out() {
+        let (directories, input) = (["/bin".into()], serde_json::json!({}));
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("stuck");
+        std::fs::write(&path, "#!/bin/sh\nexec sleep 600\n").unwrap();
+        std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let error = output(&path, &directories, Command::Add, &Attachment::default(), &input).await;
+        assert_eq!(error.unwrap_err().to_string(), "no answer in 60 s");
+    }
 }

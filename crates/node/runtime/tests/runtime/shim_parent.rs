@@ -4,7 +4,10 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::RemovePodSandboxRequest;
 use isopod_runtime::shim_pids;
@@ -56,6 +59,27 @@ async fn killed_parent_is_replaced_and_its_shims_go_on() {
     node.until("the parent has exited", || !has_files()).await;
     node.run_sandbox(&node.sandbox("b")).await;
     assert_eq!(shim_pids(&node.config.root, &node.config.state).len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stuck_parent_is_replaced_and_the_sandboxes_that_waited_for_it_start_when_it_resumes() {
+    let node = Node::open(|_| {}).await;
+    node.run_sandbox(&node.sandbox("a")).await;
+    node.until("one parent is left", || parents(&node).len() == 1).await;
+    let stuck = Pid::from_raw(parents(&node)[0]);
+    kill(stuck, Signal::SIGSTOP).unwrap();
+    let sandboxes: Vec<_> = (0..30).map(|number| node.sandbox(&format!("b{number}"))).collect();
+    let (mut launches, mut has_started) = (FuturesUnordered::new(), false);
+    for sandbox in &sandboxes {
+        launches.push(node.run_sandbox(sandbox));
+        has_started = tokio::time::timeout(Duration::from_secs(2), launches.next()).await.is_ok();
+        if has_started {
+            break;
+        }
+    }
+    kill(stuck, Signal::SIGCONT).unwrap();
+    assert!(has_started, "no sandbox started beside the stuck parent");
+    assert!(launches.count().await > 0, "no sandbox waited");
 }
 
 /// A package upgrade replaces the binary while the earlier server runs, which executes it for each pod.

@@ -193,3 +193,33 @@ async fn udp_client_of_two_pods() {
     b.serve_udp("10.42.0.3:80".parse().unwrap(), "b");
     assert_eq!(query_with_socket(&client, "192.0.2.1:8125"), "b");
 }
+
+#[test]
+fn a_udp_flow_that_began_while_the_rules_were_missing_reaches_its_pod_after_a_start() {
+    on_a_node(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let (outside, a) = (Netns::new(), Netns::new());
+        Netns::current().join("up0", "192.0.2.1/24", &outside, "eth0", "192.0.2.9/24");
+        let mut wanted = request(&a, "a");
+        wanted.host_ports = vec![HostPort { protocol: Protocol::Udp, ..host_port(8125, None) }];
+        started(dir.path()).await.attach(wanted).await.unwrap();
+        a.serve_udp("10.42.0.2:80".parse().unwrap(), "a");
+
+        // A firewall's reload, whose own rules keep connection tracking and NAT on.
+        run("nft flush ruleset");
+        run("nft add table ip firewall");
+        run("nft add chain ip firewall nat { type nat hook postrouting priority 100 ; }");
+        run("nft add rule ip firewall nat ip saddr 198.51.100.0/24 masquerade");
+        let node = UdpSocket::bind("192.0.2.1:8125").unwrap();
+        let client = outside.within(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+        for socket in [&node, &client] {
+            socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        }
+        client.send_to(b"?", "192.0.2.1:8125").unwrap();
+        node.recv(&mut [0; 8]).unwrap();
+
+        let network = started(dir.path()).await;
+        network.reconcile(&BTreeSet::from(["a".to_owned()])).await.unwrap();
+        assert_eq!(query_with_socket(&client, "192.0.2.1:8125"), "a");
+    });
+}

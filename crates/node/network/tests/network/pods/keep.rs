@@ -101,3 +101,33 @@ fn rules_are_restored_without_reading_a_file() {
         assert!(run("nft list set bridge isopod-net gateways").contains("0a:58:0a:2a:00:01"));
     });
 }
+
+/// The clock is paused. It advances in small steps, since it would otherwise jump while a netlink reply is awaited.
+#[test]
+fn a_restore_that_failed_for_minutes_succeeds_within_five_seconds_of_the_remedy() {
+    on_a_node(|| async {
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        run("mount --make-rprivate /");
+        let dir = tempfile::tempdir().unwrap();
+        let network = started(dir.path()).await;
+        tokio::time::pause();
+        let pass = async |seconds: u32| {
+            for _ in 0..seconds * 100 {
+                tokio::time::sleep(Duration::from_millis(9)).await;
+            }
+        };
+        let forwarding = || run("cat /proc/sys/net/ipv4/ip_forward");
+        for outage in [100, 110, 120] {
+            run("sysctl -qw net.ipv4.ip_forward=0");
+            run("mount --bind -o ro /proc/sys /proc/sys");
+            let keeper = network.clone();
+            let keeper = tokio::spawn(async move { keeper.keep_host().await });
+            pass(outage).await;
+            assert_eq!(forwarding(), "0\n");
+            run("umount /proc/sys");
+            pass(5).await;
+            assert_eq!(forwarding(), "1\n", "after {outage} s");
+            keeper.abort();
+        }
+    });
+}
