@@ -44,7 +44,6 @@ mod proxy_protocol;
 mod publish;
 mod reports;
 mod service_endpoints;
-mod shares;
 mod sources;
 mod standalone;
 mod stream;

@@ -6,9 +6,10 @@
 //! | [`RequestLimit`] | the requests on those connections, with the same shares |
 //! | [`Activity`] | how long an idle or unauthenticated HTTP/2 connection stays open |
 //! | [`KeyedLimit`] | the watches or streams of one user |
+//! | [`Shares`] | each namespace's part of a table or queue |
 //!
 //! Invariant: a request takes no lock that other connections share, except to authenticate its connection once and to
-//! enter a [`KeyedLimit`].
+//! enter a [`KeyedLimit`] or [`Shares`].
 
 #![warn(missing_docs)]
 
@@ -17,12 +18,14 @@ mod body;
 mod connections;
 mod keyed;
 mod requests;
+mod shares;
 
 pub use activity::{ActiveRequest, Activity, IDLE_TIMEOUT};
 pub use body::GuardedBody;
 pub use connections::{ConnectionLimit, Permit, open_files_max};
 pub use keyed::{KeyedLimit, KeyedPermit};
 pub use requests::RequestLimit;
+pub use shares::{Share, Shares};
 
 /// Whether a client that has `held` permits may take `count` of the `free` ones: it must leave as many as it then has.
 /// One client thus gets half, the next a quarter, and so on.

@@ -3,7 +3,7 @@
 
 use super::exchange::{Exchange, with_body};
 use super::timeouts::Timeouts;
-use crate::shares::Shares;
+use isopod_connection_limits::Shares;
 use crate::upload::{Upload, drain};
 use crate::upstream::Balancer;
 use http::Request;

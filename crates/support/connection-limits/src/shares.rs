@@ -4,6 +4,7 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
+#[derive(Debug)]
 struct State {
     free: usize,
     /// By namespace, without those that hold none.
@@ -11,20 +12,26 @@ struct State {
 }
 
 /// A number of slots.
-pub(crate) struct Shares(Arc<Mutex<State>>);
+#[derive(Debug)]
+pub struct Shares(Arc<Mutex<State>>);
 
 /// One slot, which is freed when this is dropped.
-pub(crate) struct Share {
+#[derive(Debug)]
+pub struct Share {
     state: Arc<Mutex<State>>,
     namespace: String,
 }
 
 impl Shares {
-    pub(crate) fn new(slots: usize) -> Self {
+    /// All slots are free.
+    #[must_use]
+    pub fn new(slots: usize) -> Self {
         Self(Arc::new(Mutex::new(State { free: slots, held: HashMap::new() })))
     }
 
-    pub(crate) fn take(&self, namespace: &str) -> Option<Share> {
+    /// `None` if the namespace has its share.
+    #[must_use]
+    pub fn take(&self, namespace: &str) -> Option<Share> {
         let mut state = self.0.lock();
         let held = state.held.get(namespace).copied().unwrap_or_default();
         if held >= state.free {
