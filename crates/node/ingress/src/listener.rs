@@ -250,12 +250,15 @@ async fn forward(
     permit: Arc<ConnectionPermit>,
 ) -> io::Result<()> {
     // The backend's connection counts as a request.
-    let _request = permit.begin_plain(0).ok_or_else(|| refused("too many connections"))?;
+    let request = permit.begin_plain(0).ok_or_else(|| refused("too many connections"))?;
     let balancer =
         split.pick(rand::random).and_then(|target| routing.balancers.get(target.backend?)).cloned();
     // A connection may last for days, and must not keep an old table in memory.
     drop(routing);
     let balancer = balancer.ok_or_else(|| refused("the route has no valid backend"))?;
+    if !request.charge(&balancer.share) {
+        return Err(refused("too many connections to the backend's namespace"));
+    }
     let _active = balancer.count_connection();
     let mut backend = balancer.connect().await.ok_or_else(|| refused("no endpoint can be reached"))?;
     tokio::io::copy_bidirectional(&mut client, &mut backend).await.map(drop)

@@ -1,12 +1,17 @@
-//! Per-client limits on concurrent connections and requests.
+//! Limits on the concurrent connections and requests of each client and each namespace.
 //!
 //! A client gets another permit only while it holds fewer than remain available. One client can thus take half of all
 //! permits, two a third each, and a new client always finds some. Clients whose IPs a load balancer hides count as one
 //! and share half.
+//!
+//! Once it is routed, a request also counts against the share of its backend's namespace, so that the many clients of
+//! one slow backend leave permits for other namespaces. That covers the connections that carry those requests too.
 
 use http::{Request, Version};
 use hyper::body::Body;
-use isopod_connection_limits::{ConnectionLimit, Permit, RequestLimit, open_files_max};
+use isopod_connection_limits::{
+    ConnectionLimit, NamespaceShare, Permit, RequestLimit, Share, Shares, open_files_max,
+};
 use isopod_traffic::Active;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, OnceLock};
@@ -17,6 +22,8 @@ const HEAD_BYTES: usize = 4 * 1024;
 const FIELD_BYTES: usize = 64;
 /// Permits for an HTTP/2 request body: a client may send a full flow control window that nobody reads.
 const UPLOAD_PERMITS: usize = 4;
+/// UDP flows of all ports together, each with a descriptor. One namespace gets half, which fills eight sockets.
+const UDP_FLOWS_MAX: usize = 65_536;
 
 /// Concurrency limits.
 #[derive(Debug, Clone, Copy)]
@@ -52,6 +59,9 @@ impl Limits {
 pub(crate) struct Permits {
     connections: ConnectionLimit,
     requests: RequestLimit,
+    /// The same requests, by namespace.
+    pub(crate) routed: Shares,
+    pub(crate) udp_flows: Shares,
 }
 
 /// The identity of a client: its IPv4 address, or its IPv6 /64, since one host can use a whole prefix.
@@ -66,7 +76,13 @@ fn client(address: IpAddr) -> IpAddr {
 impl Permits {
     pub(crate) fn new(limits: Limits) -> Arc<Self> {
         let connections = ConnectionLimit::new("ingress", limits.connections);
-        Arc::new(Self { connections, requests: RequestLimit::new(limits.requests) })
+        Arc::new(Self {
+            connections,
+            requests: RequestLimit::new(limits.requests),
+            routed: Shares::generous(limits.requests),
+            // At most half of the descriptors that connections and requests leave.
+            udp_flows: Shares::new(UDP_FLOWS_MAX.min(open_files_max() / 8)),
+        })
     }
 
     /// Acquires a connection permit, if the client may have one.
@@ -85,7 +101,12 @@ pub(crate) struct ConnectionPermit {
 impl ConnectionPermit {
     fn take(self: &Arc<Self>, count: usize) -> Option<RequestPermit> {
         let is_given = self.places.requests.take(&self.permit, count);
-        is_given.then(|| RequestPermit { guest: self.clone(), count, active: OnceLock::new() })
+        is_given.then(|| RequestPermit {
+            guest: self.clone(),
+            count,
+            share: OnceLock::new(),
+            active: OnceLock::new(),
+        })
     }
 
     /// Acquires the permits for a request, if the client may have them.
@@ -104,6 +125,7 @@ impl ConnectionPermit {
 pub(crate) struct RequestPermit {
     guest: Arc<ConnectionPermit>,
     count: usize,
+    share: OnceLock<Share>,
     active: OnceLock<Active>,
 }
 
@@ -113,9 +135,17 @@ impl RequestPermit {
         let _ = self.active.set(active);
     }
 
-    /// Acquires one more permit for the same request, if the client may have it.
+    /// Counts the request against a namespace for as long as it lasts. False if the namespace has its share.
+    #[must_use]
+    pub(crate) fn charge(&self, namespace: &NamespaceShare) -> bool {
+        namespace.take(self.count).is_some_and(|share| self.share.set(share).is_ok())
+    }
+
+    /// Acquires one more permit for the same request, if the client and the namespace may have it.
     pub(crate) fn another(&self) -> Option<Self> {
-        self.guest.take(1)
+        self.guest
+            .take(1)
+            .filter(|another| self.share.get().is_none_or(|share| another.charge(share.holder())))
     }
 }
 
@@ -187,5 +217,20 @@ mod tests {
         assert!(places.enter(address).is_none(), "what it was upgraded to is there");
         drop(place);
         assert!(places.enter(address).is_some());
+    }
+
+    #[test]
+    fn the_clients_of_one_namespace_leave_request_permits_for_another() {
+        let places = places(1024, 64);
+        let begin = |client: u8, namespace: &str| {
+            let request = places.enter([192, 0, 2, client].into())?.begin_plain(0)?;
+            request.charge(&places.routed.of(namespace)).then_some(request)
+        };
+        let held: Vec<_> = (0..100).filter_map(|client| begin(client, "slow")).collect();
+        assert_eq!(held.len(), 60);
+        assert!(held[0].another().is_none(), "a buffered body counts too");
+        assert!(begin(200, "other").is_some());
+        drop(held);
+        assert!(begin(200, "slow").is_some());
     }
 }

@@ -3,10 +3,12 @@
 //! A flow is the traffic of one client port. It goes to one endpoint through a socket of its own, which also receives
 //! the replies. It ends when it is idle, when its endpoint refuses a datagram, or when the route no longer leads there.
 //! Datagrams are never queued: one that finds a socket full is dropped.
+//! Each flow counts against the share of its backend's namespace. One that finds no room evicts only on its own port.
 
 use crate::proxy::{Proxy, Routing};
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
+use isopod_connection_limits::{Share, Shares};
 use isopod_handover::{InFlight, Stage};
 use isopod_ingress_core::{Port, Split};
 use isopod_traffic::Active;
@@ -53,6 +55,7 @@ struct Flow {
     backend: Arc<Backend>,
     replies: AbortOnDropHandle<()>,
     used: Instant,
+    _share: Share,
     _active: Option<Active>,
 }
 
@@ -111,13 +114,14 @@ impl UdpListener {
         }
         flows.remove(&client);
         let balancer = split.pick(rand::random).and_then(|target| routing.balancers.get(target.backend?));
+        let Some(balancer) = balancer else { return };
         // Also wakes a workload at zero replicas, although this datagram is lost.
-        let active = balancer.and_then(|balancer| balancer.count_connection());
-        let Some(endpoint) = balancer.and_then(|balancer| balancer.next_address()) else { return };
-        if flows.len() >= FLOWS_MAX {
-            evict(flows);
-        }
-        match Flow::start(front.clone(), client, endpoint, active) {
+        let active = balancer.count_connection();
+        let Some(endpoint) = balancer.next_address() else { return };
+        let Some(share) = make_room(flows, &self.proxy.places.udp_flows, balancer.namespace()) else {
+            return;
+        };
+        match Flow::start(front.clone(), client, endpoint, share, active) {
             Ok(mut flow) => {
                 tracing::debug!(%client, port = self.port.number, %endpoint, "UDP flow");
                 flow.send(data);
@@ -133,6 +137,7 @@ impl Flow {
         front: Arc<UdpSocket>,
         client: SocketAddr,
         endpoint: SocketAddr,
+        _share: Share,
         _active: Option<Active>,
     ) -> io::Result<Self> {
         let any: IpAddr =
@@ -142,7 +147,7 @@ impl Flow {
         let backend = Arc::new(Backend { socket: register(socket)?, has_replied: AtomicBool::new(false) });
         let replies = relay_replies(backend.clone(), front, client, Stage::Ingress.begin());
         let replies = AbortOnDropHandle::new(tokio::spawn(replies));
-        Ok(Self { endpoint, backend, replies, used: Instant::now(), _active })
+        Ok(Self { endpoint, backend, replies, used: Instant::now(), _share, _active })
     }
 
     /// Sends a datagram. False if the endpoint has refused an earlier one.
@@ -193,6 +198,19 @@ fn sweep(flows: &mut Flows) {
     });
 }
 
+/// The slot for one more flow of a socket. `None` if other sockets hold the namespace's share.
+fn make_room(flows: &mut Flows, shares: &Shares, namespace: &str) -> Option<Share> {
+    if flows.len() < FLOWS_MAX
+        && let Some(share) = shares.take(namespace)
+    {
+        return Some(share);
+    }
+    if !flows.is_empty() {
+        evict(flows);
+    }
+    shares.take(namespace)
+}
+
 /// Evicts the least recently used half of the flows, so that evictions are rare.
 fn evict(flows: &mut Flows) {
     let mut times: Vec<Instant> = flows.values().map(|flow| flow.used).collect();
@@ -208,10 +226,11 @@ mod tests {
     async fn flows_expire_and_the_least_recently_used_are_evicted() {
         let front = Arc::new(register(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap());
         let at = front.local_addr().unwrap();
-        let mut flows = Flows::new();
+        let (mut flows, shares) = (Flows::new(), Shares::new(10));
         for port in 1..=5 {
             let client = SocketAddr::new(at.ip(), port);
-            flows.insert(client, Flow::start(front.clone(), client, at, None).unwrap());
+            let share = shares.take("a").unwrap();
+            flows.insert(client, Flow::start(front.clone(), client, at, share, None).unwrap());
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         let ports =
@@ -222,5 +241,22 @@ mod tests {
         tokio::time::advance(IDLE_MAX).await;
         sweep(&mut flows);
         assert_eq!(ports(&flows), [4].into());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_ports_of_one_namespace_leave_flows_for_another() {
+        let front = Arc::new(register(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap());
+        let (at, shares) = (front.local_addr().unwrap(), Shares::new(8));
+        let open = |namespace: &str, count: u16| {
+            let mut flows = Flows::new();
+            for client in (1..=count).map(|port| SocketAddr::new(at.ip(), port)) {
+                let Some(share) = make_room(&mut flows, &shares, namespace) else { break };
+                flows.insert(client, Flow::start(front.clone(), client, at, share, None).unwrap());
+            }
+            flows
+        };
+        assert!(open("busy", 5).contains_key(&SocketAddr::new(at.ip(), 5)), "a new flow replaces old ones");
+        let sockets = [open("busy", 4), open("busy", 4), open("other", 2)];
+        assert_eq!(sockets.each_ref().map(Flows::len), [4, 0, 2]);
     }
 }

@@ -7,13 +7,14 @@ use crate::places::RequestPermit;
 use crate::proxy::timeouts::SILENCE_MAX;
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame, SizeHint};
+use isopod_connection_limits::{NamespaceShare, Share};
 use isopod_http_connection::DrainedBody;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -60,20 +61,20 @@ impl Progress {
 }
 
 /// A frame for a mirror, with its share of the memory budget; `None` is the end of the body.
-type CopiedFrame = Option<(Frame<Bytes>, OwnedSemaphorePermit)>;
+type CopiedFrame = Option<(Frame<Bytes>, Share)>;
 
 /// Feeds the body of a mirrored request.
 struct BodyCopy {
     frames: mpsc::Sender<CopiedFrame>,
-    /// One permit per byte.
-    budget: Arc<Semaphore>,
+    /// One slot per byte.
+    budget: NamespaceShare,
 }
 
 impl BodyCopy {
     /// `None` if the mirror cannot keep up, or is gone.
     fn push(&self, frame: &Frame<Bytes>) -> Option<()> {
         let data = frame.data_ref()?;
-        let permit = self.budget.clone().try_acquire_many_owned(u32::try_from(data.len()).ok()?).ok()?;
+        let permit = self.budget.take(data.len())?;
         // A clone would keep the whole read buffer alive.
         let copy = Frame::data(Bytes::copy_from_slice(data));
         self.frames.try_send(Some((copy, permit))).ok()
@@ -187,10 +188,10 @@ impl Upload {
     }
 
     /// A second body that gets what this one sends, and never slows it down.
-    pub(crate) fn tee(&mut self, budget: &Arc<Semaphore>) -> Option<Self> {
+    pub(crate) fn tee(&mut self, budget: NamespaceShare) -> Option<Self> {
         let Self::Streamed(streamed) = self else { return self.try_clone() };
         let (frames, receiver) = mpsc::channel(COPIED_FRAMES_MAX);
-        streamed.copies.push(BodyCopy { frames, budget: budget.clone() });
+        streamed.copies.push(BodyCopy { frames, budget });
         Some(Self::Copied(receiver))
     }
 
@@ -275,5 +276,23 @@ impl Body for Upload {
             Self::Streamed(streamed) => streamed.body.size_hint(),
             Self::Copied(_) => SizeHint::default(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_connection_limits::Shares;
+
+    #[test]
+    fn a_lagging_mirror_leaves_buffer_space_for_other_namespaces() {
+        let (budget, (frames, mut receiver)) = (Shares::new(16), mpsc::channel(COPIED_FRAMES_MAX));
+        let push = |namespace: &str| {
+            let copy = BodyCopy { frames: frames.clone(), budget: budget.of(namespace) };
+            copy.push(&Frame::data(Bytes::from_static(b"data"))).is_some()
+        };
+        assert_eq!(["slow", "slow", "slow", "other"].map(push), [true, true, false, true]);
+        while receiver.try_recv().is_ok() {}
+        assert!(push("slow"));
     }
 }

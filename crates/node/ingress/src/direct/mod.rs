@@ -145,7 +145,8 @@ impl Session<'_> {
                 ParsedRequest::Partial | ParsedRequest::Other => return Ok(false),
             }
         };
-        let Some(_place) = self.guest.begin_plain(plain.bytes) else { return Ok(false) };
+        let place = self.guest.begin_plain(plain.bytes).filter(|place| place.charge(&plain.balancer.share));
+        let Some(_place) = place else { return Ok(false) };
         self.input.consume(plain.bytes);
         self.answer(&plain, &mut output).await?;
         if plain.is_last || self.watch.is_stopped() {

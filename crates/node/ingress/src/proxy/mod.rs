@@ -84,15 +84,17 @@ impl Proxy {
         neighbours: Option<Neighbours>,
         fast_path: bool,
     ) -> Arc<Self> {
+        let places = Permits::new(limits);
+        let upstreams = Arc::new(Upstreams::new(places.routed.clone()));
         Arc::new(Self {
             routing: ArcSwap::default(),
-            places: Permits::new(limits),
+            places,
             tasks: TaskTracker::new(),
             stop,
             neighbours,
             fast_path,
             passwords: Arc::default(),
-            upstreams: Arc::default(),
+            upstreams,
             challenges: OnceLock::new(),
             mirrors: Mirrors::default(),
             rates: Rates::default(),
@@ -206,6 +208,10 @@ impl Handler<'_> {
         if !self.proxy.rates.admit(&chosen.rule.rate_limits, self.client) {
             return Err(RATE_LIMITED);
         }
+        if !self.charge(&chosen) {
+            // Over HTTP/2, a body would keep the request's permits until the client reads it.
+            return Err(if head.version == Version::HTTP_2 { (OVERLOADED.0, "") } else { OVERLOADED });
+        }
         let upgrade = Upgrade::of(&mut head).filter(|_| body.is_end_stream());
         // Before authentication, so that the client's Connection header cannot remove what an auth service adds.
         forwarding::prepare(&mut head.headers);
@@ -221,6 +227,16 @@ impl Handler<'_> {
         }
         let body = Upload::new(body, chosen.rule.body_limit, self.place);
         self.forward(&chosen, head, body, upgrade).await
+    }
+
+    /// Counts the request against a namespace, before it waits for anything that the namespace controls.
+    fn charge(&self, chosen: &RouteMatch<'_>) -> bool {
+        match chosen.main_backend(&self.routing.balancers) {
+            Some(balancer) => self.place.charge(&balancer.share),
+            None => chosen
+                .auth_namespace()
+                .is_none_or(|namespace| self.place.charge(&self.proxy.places.routed.of(namespace))),
+        }
     }
 
     /// Returns the response for a client that has to sign in first.

@@ -124,13 +124,24 @@ impl<'t> RouteMatch<'t> {
         }
     }
 
+    /// The namespace whose auth service or passwords the request has to wait for.
+    pub(super) fn auth_namespace(&self) -> Option<&str> {
+        let of_service = self.auth_services.first().map(|service| service.namespace.as_str());
+        of_service.or_else(|| self.logins.first().map(|login| login.secret.0.as_str()))
+    }
+
+    /// The backend, unless a canary takes the request.
+    pub(super) fn main_backend(&self, balancers: &'t Pages<Arc<Balancer>>) -> Option<&'t Arc<Balancer>> {
+        self.target.and_then(|target| balancers.get(target.backend?))
+    }
+
     /// The backend, which may be the rule's canary, and the session affinity that applies to it.
     pub(super) fn backend(
         &self,
         balancers: &'t Pages<Arc<Balancer>>,
         headers: &HeaderMap,
     ) -> Result<(&'t Balancer, Option<&'t Affinity>), ErrorResponse> {
-        let main = self.target.and_then(|target| balancers.get(target.backend?)).ok_or(BAD_RULE)?;
+        let main = self.main_backend(balancers).ok_or(BAD_RULE)?;
         let affinity = self.rule.affinity.as_deref();
         let canary =
             self.rule.canary.as_ref().and_then(|canary| Some((canary, balancers.get(canary.backend)?)));

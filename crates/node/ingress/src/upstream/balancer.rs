@@ -10,6 +10,7 @@ use super::server::{IDLE_TIME_MAX, Protocol, Server, identity};
 use super::stream::BackendStream;
 use super::tls::TlsClient;
 use arc_swap::ArcSwap;
+use isopod_connection_limits::{NamespaceShare, Shares};
 use isopod_ingress_core::endpoints::Endpoints;
 use isopod_ingress_core::{Backend, PortName};
 use isopod_traffic::{Active, HOLD_TIME_MAX, Meter};
@@ -56,6 +57,8 @@ fn find(servers: &[Arc<Server>], address: SocketAddr) -> Option<&Arc<Server>> {
 pub(crate) struct Balancer {
     /// Stands for the Service port in affinity cookies.
     pub(crate) id: u64,
+    /// Its namespace's share of the requests in flight.
+    pub(crate) share: NamespaceShare,
     members: ArcSwap<Members>,
     /// Signals that requests are not held.
     released: Notify,
@@ -67,13 +70,19 @@ pub(crate) struct Balancer {
 }
 
 impl Balancer {
-    pub(super) fn new(backend: &Backend, cluster: &SharedCluster, reach: &SharedReach) -> Arc<Self> {
+    pub(super) fn new(
+        backend: &Backend,
+        cluster: &SharedCluster,
+        reach: &SharedReach,
+        requests: &Shares,
+    ) -> Arc<Self> {
         let port = match &backend.port {
             PortName::Number(number) => number.to_string(),
             PortName::Name(name) => name.clone(),
         };
         Arc::new(Self {
             id: identity(&format!("{}/{}:{port}", backend.namespace, backend.service)),
+            share: requests.of(&backend.namespace),
             members: ArcSwap::default(),
             released: Notify::new(),
             turn: AtomicUsize::new(0),

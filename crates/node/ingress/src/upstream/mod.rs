@@ -13,6 +13,7 @@ pub(crate) use isopod_ingress_core::endpoints::ServiceEndpoints;
 
 use cluster::SharedCluster;
 use isopod_client::ObjectKey;
+use isopod_connection_limits::Shares;
 use isopod_ingress_core::endpoints::{Endpoints, endpoints};
 use isopod_ingress_core::{Backend, BackendTls, Pages, PortName, Trust};
 use parking_lot::Mutex;
@@ -31,15 +32,26 @@ type Ports = Vec<(Backend, Arc<Balancer>)>;
 type AuthService = (String, String, u16, bool);
 
 /// The balancers of all backends.
-#[derive(Default)]
 pub(crate) struct Upstreams {
     services: Mutex<HashMap<ObjectKey, Ports>>,
     auth_services: Mutex<HashMap<AuthService, Arc<Balancer>>>,
     cluster: SharedCluster,
     reach: SharedReach,
+    requests: Shares,
 }
 
 impl Upstreams {
+    /// Each balancer gets its namespace's share of `requests`.
+    pub(crate) fn new(requests: Shares) -> Self {
+        Self {
+            services: Mutex::default(),
+            auth_services: Mutex::default(),
+            cluster: SharedCluster::default(),
+            reach: SharedReach::default(),
+            requests,
+        }
+    }
+
     /// Sets where the names of Services and client certificates are looked up.
     pub(crate) fn attach(&self, cluster: Option<Cluster>) {
         self.cluster.store(cluster.map(Arc::new));
@@ -130,7 +142,7 @@ impl Upstreams {
     }
 
     fn balancer(&self, backend: &Backend) -> Arc<Balancer> {
-        Balancer::new(backend, &self.cluster, &self.reach)
+        Balancer::new(backend, &self.cluster, &self.reach, &self.requests)
     }
 
     /// Adds a balancer, reusing the existing one if there is one.
