@@ -31,8 +31,11 @@ pub const INFLIGHT_READ_MAX: u32 = 400;
 pub const INFLIGHT_WRITE_MAX: u32 = 200;
 /// The longest that a request waits for a seat, however long its timeout, as in upstream.
 pub const SEAT_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Watches per user and address. A kubelet needs up to four per pod; more indicates a faulty client.
+/// Watches per user and address; more indicates a faulty client. A kubelet, which needs up to four per pod, and the
+/// ingress controller get as many for each namespace.
 pub const WATCHES_PER_CLIENT_MAX: usize = 2_048;
+/// The watches of such a client in all namespaces together. Each may take one of the connections of its address.
+pub const TENANT_WATCHES_PER_CLIENT_MAX: usize = 8_192;
 /// Streams to containers and proxied requests per user, by default. Each takes a connection to its backend.
 pub const STREAMS_PER_USER_MAX: usize = 1_000;
 /// Open connections; a descriptor each, well under the usual limit of open files. One address, which may be that of a

@@ -349,7 +349,7 @@ impl ApiServer {
         noted.schema = Some(Arc::clone(&schema));
         if watch && !ctx.user.in_group(GROUP_MASTERS) {
             let address = ctx.parts.extensions.get::<PeerAddress>().map(|peer| peer.0.ip());
-            ctx.watch = Some(self.flow.long_running.watch(&ctx.user.name, address)?);
+            ctx.watch = Some(self.flow.long_running.watch(&ctx.user, address, &ctx.info.namespace)?);
         }
         if remote || (watch && ctx.user.node_name().is_some()) {
             return Ok(None);
