@@ -261,7 +261,8 @@ async fn a_silent_server_is_probed_and_used_again_once_it_answers() {
     let name = Name::from_ascii("example.org.").unwrap();
     let ask = async || {
         let before = asked_second.load(Ordering::SeqCst);
-        forwarder.query_upstream(None, &name, RecordType::A, Dnssec::default(), false).await.unwrap();
+        let client = servers[0].ip();
+        forwarder.query_upstream(client, None, &name, RecordType::A, Dnssec::default(), false).await.unwrap();
         asked_second.load(Ordering::SeqCst) > before
     };
     assert!(ask().await);

@@ -12,17 +12,18 @@ use crate::resolv_conf::ResolvConf;
 use crate::resolved;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
+use isopod_connection_limits::Shares;
 use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-/// Maximum number of queries in flight, so that an unresponsive upstream cannot exhaust memory and sockets.
-const CONCURRENT_MAX: usize = 1000;
+/// Maximum number of queries in flight, so that an unresponsive upstream cannot exhaust memory and sockets. One client
+/// gets half, which is CoreDNS's usual limit.
+const CONCURRENT_MAX: usize = 2000;
 
 /// Timeouts per attempt and for all attempts. Clients give up after 5 s.
 const TRY_TIMEOUT: Duration = Duration::from_millis(2000);
@@ -51,7 +52,8 @@ pub(crate) struct Forwarder {
     /// The nameservers behind systemd-resolved. Only read while its stub is the first of `resolv_conf`.
     uplinks: Mutex<ResolvConf>,
     health: Arc<Mutex<Health>>,
-    slots: Semaphore,
+    /// By client address, since this server does not know the namespaces of pods.
+    slots: Shares,
     /// By question, and by whether the client uses TCP.
     in_progress: Coalescer<(CacheKey, bool), Result<Message, ForwardError>>,
     cache: Cache,
@@ -71,7 +73,7 @@ impl Forwarder {
             uplinks: Mutex::new(resolv_conf.sibling(resolved::UPLINKS_FILE.into())),
             resolv_conf: Mutex::new(resolv_conf),
             health: Arc::default(),
-            slots: Semaphore::new(CONCURRENT_MAX),
+            slots: Shares::new(CONCURRENT_MAX),
             in_progress: Coalescer::new(),
             cache: Cache::default(),
         }
@@ -104,13 +106,14 @@ impl Forwarder {
     /// any length.
     pub(crate) async fn query_upstream(
         &self,
+        client: IpAddr,
         stub: Option<&[SocketAddr]>,
         name: &Name,
         wanted: RecordType,
         dnssec: Dnssec,
         stream: bool,
     ) -> Result<Message, ForwardError> {
-        let _slot = self.slots.try_acquire().map_err(|_| ForwardError::Busy)?;
+        let _slot = self.slots.take(&client.to_string()).ok_or(ForwardError::Busy)?;
         let forward = Box::pin(self.query_and_cache(stub, name, wanted, dnssec, stream));
         self.in_progress.run((question(name, wanted, dnssec), stream), forward).await
     }

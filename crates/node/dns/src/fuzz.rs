@@ -119,7 +119,7 @@ fn queries(request: &[u8]) {
     let answer = match step {
         Step::Ignore => None,
         Step::Done(answer) => Some(answer),
-        Step::Forward(pending) => Some(block_on(RESOLVER.finish(pending, false))),
+        Step::Forward(pending) => Some(block_on(RESOLVER.finish(pending, Ipv4Addr::LOCALHOST.into(), false))),
     };
     assert_eq!(answer.is_some(), is_query(request));
     if let Some(answer) = answer {

@@ -8,6 +8,7 @@ use crate::zone::{Lookup, Zone};
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
 use parking_lot::RwLock;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -187,10 +188,13 @@ impl Resolver {
     }
 
     /// Completes a request by querying upstream. `stream`: the client uses TCP and accepts responses of any length.
-    pub(crate) async fn finish(&self, pending: PendingQuery, stream: bool) -> Message {
+    pub(crate) async fn finish(&self, pending: PendingQuery, client: IpAddr, stream: bool) -> Message {
         let rules = self.rules.read().clone();
         let stub = rules.stub_servers(&pending.next);
-        match self.forwarder.query_upstream(stub, &pending.next, pending.wanted, pending.dnssec, stream).await
+        match self
+            .forwarder
+            .query_upstream(client, stub, &pending.next, pending.wanted, pending.dnssec, stream)
+            .await
         {
             Ok(upstream) => pending.complete(upstream),
             Err(error) => {

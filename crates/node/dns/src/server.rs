@@ -146,7 +146,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, clients: Opt
             Step::Forward(pending) => {
                 let (socket, resolver) = (socket.clone(), resolver.clone());
                 tokio::spawn(async move {
-                    let answer = resolver.finish(pending, false).await;
+                    let answer = resolver.finish(pending, client.ip(), false).await;
                     if let Some(bytes) = exchange.finish(answer, |answer| encode(answer, limit)) {
                         let _ = socket.send_to(&bytes, client).await;
                     }
@@ -199,7 +199,7 @@ pub(crate) async fn serve_connection(
         let answer = match resolver.begin(&request).0 {
             Step::Ignore => return Ok(()),
             Step::Done(answer) => answer,
-            Step::Forward(pending) => resolver.finish(pending, true).await,
+            Step::Forward(pending) => resolver.finish(pending, client.ip(), true).await,
         };
         let Some(bytes) = exchange.finish(answer, |answer| encode(answer, STREAM_BYTES_MAX)) else {
             return Ok(());

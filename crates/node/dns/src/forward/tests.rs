@@ -1,6 +1,7 @@
-//! The forwarder's defences against cache poisoning.
+//! The forwarder's defences against cache poisoning, and against a client that floods it.
 
 use super::*;
+use futures::FutureExt;
 use hickory_proto::rr::{RData, Record};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -36,7 +37,14 @@ async fn forwarder(respond: impl Fn(u16) -> Vec<Vec<u8>> + Send + 'static) -> Fo
 
 async fn address(forwarder: &Forwarder) -> RData {
     let answer = forwarder
-        .query_upstream(None, &name("example.org."), RecordType::A, Dnssec::default(), false)
+        .query_upstream(
+            Ipv4Addr::LOCALHOST.into(),
+            None,
+            &name("example.org."),
+            RecordType::A,
+            Dnssec::default(),
+            false,
+        )
         .await
         .unwrap();
     answer.answers[0].data.clone()
@@ -73,4 +81,19 @@ async fn identical_queries_share_one_upstream_query() {
     assert!(shared <= 2, "{shared} upstream queries");
     address(&forwarder).await;
     assert!(queries.load(Ordering::SeqCst) > shared, "a finished query was shared");
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_client_leaves_upstream_queries_for_another() {
+    let (forwarder, slow) = (forwarder(|_| Vec::new()).await, name("slow.example."));
+    // A query that is still waiting, or `None` if it was refused.
+    let start = |client: u8| {
+        let client = IpAddr::from([10, 42, 0, client]);
+        let mut query =
+            Box::pin(forwarder.query_upstream(client, None, &slow, RecordType::A, Dnssec::default(), false));
+        query.as_mut().now_or_never().is_none().then_some(query)
+    };
+    let waiting: Vec<_> = (0..CONCURRENT_MAX).filter_map(|_| start(2)).collect();
+    assert_eq!(waiting.len(), CONCURRENT_MAX / 2);
+    assert!(start(3).is_some());
 }
