@@ -5,7 +5,8 @@ mod policy;
 mod records;
 pub(crate) mod volumes;
 
-use std::sync::Arc;
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use isopod_api::release::changes::kubelet::{
@@ -17,7 +18,8 @@ use isopod_cri::{ImageService, Reference, RuntimeService};
 use isopod_kubelet_core::{ImageFacts, ImageFault, spec};
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::core::v1::{Container, Pod};
-use tokio::sync::Semaphore;
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use access::{Access, ImageAccess};
 pub use policy::{CredentialVerification, VerificationPolicyError};
@@ -85,14 +87,34 @@ impl PullError {
     }
 }
 
-/// Limits how many pulls run at once.
+/// Limits how many pulls run at once. Namespaces take turns.
 pub(crate) struct Puller {
+    parallel: usize,
     slots: Arc<Semaphore>,
+    /// Lets only `parallel` pulls of a namespace hold or wait for a slot, so that the rest delay no other namespace.
+    namespaces: Mutex<HashMap<String, Weak<Semaphore>>>,
 }
 
 impl Puller {
     pub(crate) fn new(parallel: usize) -> Self {
-        Self { slots: Arc::new(Semaphore::new(parallel)) }
+        Self { parallel, slots: Arc::new(Semaphore::new(parallel)), namespaces: Mutex::default() }
+    }
+
+    /// Waits for a slot, which is free again when the result is dropped.
+    async fn slot(&self, namespace: &str) -> [Option<OwnedSemaphorePermit>; 2] {
+        // Neither semaphore is ever closed.
+        let turn = self.queue_of(namespace).acquire_owned().await.ok();
+        [self.slots.clone().acquire_owned().await.ok(), turn]
+    }
+
+    fn queue_of(&self, namespace: &str) -> Arc<Semaphore> {
+        let mut namespaces = self.namespaces.lock();
+        namespaces.retain(|_, queue| queue.strong_count() > 0);
+        namespaces.get(namespace).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let queue = Arc::new(Semaphore::new(self.parallel));
+            namespaces.insert(namespace.to_owned(), Arc::downgrade(&queue));
+            queue
+        })
     }
 }
 
@@ -241,7 +263,7 @@ async fn pull(
     sandbox: Option<v1::PodSandboxConfig>,
 ) -> Result<ImageFacts, PullError> {
     let (asked, name) = (Instant::now(), w.image);
-    let slot = cx.puller.slots.clone().acquire_owned().await;
+    let slot = cx.puller.slot(pod.metadata.namespace.as_deref().unwrap_or("default")).await;
     let began = Instant::now();
     let mut open_to_all = Vec::new();
     if credentials.iter().any(|credential| credential.source.is_some())
@@ -348,4 +370,22 @@ fn report_missing_secrets(cx: &Context, pod: &Pod, names: &str) {
 /// A duration as Go prints it, to the millisecond.
 fn rounded(d: std::time::Duration) -> String {
     isopod_api::duration::format(std::time::Duration::new(d.as_secs(), d.subsec_millis() * 1_000_000))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pull_does_not_wait_for_the_backlog_of_another_namespace() {
+        let (puller, started) = (&Puller::new(2), &Mutex::new(String::new()));
+        let pulls = ["a", "a", "a", "a", "a", "b"].map(|namespace| async move {
+            let _slot = puller.slot(namespace).await;
+            started.lock().push_str(namespace);
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        });
+        futures::future::join_all(pulls).await;
+        let order = started.lock().clone();
+        assert!(order.len() == 6 && order[..4].contains('b'), "{order}");
+    }
 }
