@@ -1,5 +1,7 @@
 //! A control loop: informers fill a queue of keys, workers reconcile them, the executor applies the plans.
 
+mod shares;
+
 use std::collections::{HashMap, HashSet};
 use std::future::Future;
 use std::panic::AssertUnwindSafe;
@@ -22,6 +24,7 @@ use crate::executor::{Executor, Observer, SyncResult};
 use crate::metrics;
 use crate::own_writes::{self, OwnWrites};
 use crate::pacing::Pacing;
+use shares::WorkerShares;
 
 /// When a key that waits for its cache is reconciled anyway: just after the wait has timed out.
 const UNSETTLED_RECHECK: Duration = own_writes::TIMEOUT.saturating_add(Duration::from_secs(1));
@@ -43,6 +46,7 @@ pub(crate) struct ControlLoop {
     handlers: Vec<Arc<dyn Send + Sync>>,
     context: Context,
     workers: usize,
+    shares: Option<WorkerShares>,
     on_write: Option<OnWrite>,
     own_writes: OwnWrites,
     retry: Option<Exponential>,
@@ -65,6 +69,7 @@ impl ControlLoop {
             synced: Vec::new(),
             handlers: Vec::new(),
             workers: context.config.concurrent_syncs,
+            shares: None,
             context: context.clone(),
             on_write: None,
             own_writes: OwnWrites::default(),
@@ -79,6 +84,15 @@ impl ControlLoop {
 
     pub(crate) fn workers(&mut self, workers: usize) {
         self.workers = workers;
+    }
+
+    /// Doubles the workers, and gives each namespace half of those that the others do not hold. For long passes.
+    pub(crate) fn share_workers(
+        &mut self,
+        namespace_of: impl Fn(&ObjectKey) -> String + Send + Sync + 'static,
+    ) {
+        self.workers *= 2;
+        self.shares = Some(WorkerShares::new(self.workers, Box::new(namespace_of)));
     }
 
     /// Replaces the work queue's back-off after a failed pass.
@@ -257,6 +271,7 @@ impl ControlLoop {
         let worker = Arc::new(Worker {
             name: self.name,
             queue: self.queue,
+            shares: self.shares,
             expectations: self.expectations,
             owned: self.owned,
             on_write: self.on_write,
@@ -306,6 +321,7 @@ type Perform = dyn Fn(ObjectKey, Arc<Executor>) -> BoxFuture<'static, SyncResult
 struct Worker {
     name: &'static str,
     queue: WorkQueue<ObjectKey>,
+    shares: Option<WorkerShares>,
     expectations: Arc<Expectations<ObjectKey>>,
     owned: HashSet<Resource>,
     on_write: Option<OnWrite>,
@@ -320,8 +336,16 @@ struct Worker {
 impl Worker {
     async fn run(self: Arc<Self>) {
         while let Some(key) = self.queue.get().await {
+            let share = self.shares.as_ref().map(|shares| shares.begin(&key));
+            if matches!(share, Some(None)) {
+                self.queue.done(&key);
+                continue;
+            }
             let started = Instant::now();
             let finished = self.process(&key).await;
+            if let Some((shares, share)) = self.shares.as_ref().zip(share.flatten()) {
+                shares.end(share, &self.queue);
+            }
             metrics::observe(self.name, started.elapsed(), &finished);
             match finished.failure {
                 Some(failure) => {
@@ -432,28 +456,34 @@ impl Observer for Ledger<'_> {
 mod tests {
     use super::*;
 
-    /// The seconds, within the first ten minutes, at which a loop reconciles a key that is queued once.
-    async fn passes(retry: Option<Exponential>, creations: usize, plan: fn() -> Plan) -> Vec<u64> {
+    fn worker(work: Work) -> Worker {
         let service = tower::service_fn(|_: http::Request<kube::client::Body>| async {
             Err::<http::Response<kube::client::Body>, tower::BoxError>("no API server".into())
         });
-        let (start, seen) = (tokio::time::Instant::now(), Arc::new(Mutex::new(Vec::new())));
-        let log = seen.clone();
-        let worker = Arc::new(Worker {
+        Worker {
             name: "test",
             queue: WorkQueue::new("test"),
+            shares: None,
             expectations: Arc::default(),
             owned: HashSet::new(),
             on_write: None,
             own_writes: OwnWrites::default(),
-            retry,
+            retry: None,
             failures: Mutex::default(),
             executor: Arc::new(Executor::new(kube::Client::new(service, "d"), "test")),
-            work: Work::Pure(Box::new(move |_, _| {
-                log.lock().push(start.elapsed().as_secs());
-                plan()
-            })),
-        });
+            work,
+        }
+    }
+
+    /// The seconds, within the first ten minutes, at which a loop reconciles a key that is queued once.
+    async fn passes(retry: Option<Exponential>, creations: usize, plan: fn() -> Plan) -> Vec<u64> {
+        let (start, seen) = (tokio::time::Instant::now(), Arc::new(Mutex::new(Vec::new())));
+        let log = seen.clone();
+        let work = Work::Pure(Box::new(move |_, _| {
+            log.lock().push(start.elapsed().as_secs());
+            plan()
+        }));
+        let worker = Arc::new(Worker { retry, ..worker(work) });
         let key = ObjectKey::new("d", "a");
         worker.expectations.expect(key.clone(), creations, []);
         worker.queue.add(key);
@@ -478,5 +508,23 @@ mod tests {
     async fn panic_fails_one_reconcile_and_the_loop_continues() {
         let backoff = Exponential::new(Duration::from_secs(250), Duration::from_secs(250));
         assert_eq!(passes(Some(backoff), 0, || panic!("a malformed object")).await, [0, 250, 500]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn long_passes_of_one_namespace_leave_workers_for_another() {
+        let (start, seen) = (tokio::time::Instant::now(), Arc::new(Mutex::new(Vec::new())));
+        let log = seen.clone();
+        let work = Work::Async(Box::new(move |key: ObjectKey, _: Arc<Executor>| {
+            log.lock().push(format!("{} at {}", key.namespace(), start.elapsed().as_secs()));
+            tokio::time::sleep(Duration::from_secs(100)).map(|()| SyncResult::default()).boxed()
+        }));
+        let shares = WorkerShares::new(4, Box::new(|key: &ObjectKey| key.namespace().to_owned()));
+        let worker = Arc::new(Worker { shares: Some(shares), ..worker(work) });
+        for key in ["a/1", "a/2", "a/3", "a/4", "a/5", "b/1"] {
+            worker.queue.add(ObjectKey::from(key));
+        }
+        let workers = futures::future::join_all((0..4).map(|_| worker.clone().run()));
+        let _ = tokio::time::timeout(Duration::from_secs(600), workers).await;
+        assert_eq!(*seen.lock(), ["a at 0", "a at 0", "b at 0", "a at 100", "a at 100", "a at 200"]);
     }
 }

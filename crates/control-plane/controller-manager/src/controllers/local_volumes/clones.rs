@@ -32,7 +32,7 @@ use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
 use crate::executor::{Executor, SyncResult, Unobserved};
 
-/// Copies at a time. More would only share the disks.
+/// Copies of one namespace at a time. More would only share the disks.
 const WORKERS: usize = 2;
 /// A snapshot that is not ready yet usually is in a moment.
 const RETRY: Exponential = Exponential::new(Duration::from_millis(250), Duration::from_secs(30));
@@ -82,6 +82,7 @@ impl Volumes {
 pub(super) fn register(context: &Context) -> (WorkQueue<ObjectKey>, Running) {
     let mut control = ControlLoop::new(context, "local_volume_clones", ACCOUNT);
     control.workers(WORKERS);
+    control.share_workers(|key| key.namespace().to_owned());
     control.retry(RETRY);
     let (caches, classes) = (Volumes::new(context, &mut control), context.informers.get::<StorageClass>());
     control.needs(&classes);

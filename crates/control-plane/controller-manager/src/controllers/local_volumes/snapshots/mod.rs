@@ -88,6 +88,11 @@ fn control_loop(context: &Context) -> Running {
     let [snapshots, contents, classes] =
         [SNAPSHOT, CONTENT, CLASS].map(|kind| informers.dynamic(&resource(kind), Scope::default()));
     let mut control = ControlLoop::new(context, "local_volume_snapshots", ACCOUNT);
+    let known_contents = contents.store();
+    control.share_workers(move |key| match known_contents.get(key).map(Content::of) {
+        Some(content) => content.spec.volume_snapshot_ref.namespace.clone(),
+        None => key.namespace().to_owned(),
+    });
     control.retry(RETRY);
     control.needs(&classes);
     control.on(&snapshots, |queue, change| {
