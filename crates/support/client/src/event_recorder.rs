@@ -2,12 +2,14 @@
 //!
 //! Recording never blocks or fails. Events go through a bounded queue to a task that correlates them and writes several
 //! concurrently; when the queue is full, they are dropped and counted. Large bursts are delayed, so that the work they
-//! describe takes priority.
+//! describe takes priority. Each namespace has a share of the queue and of the concurrent writes.
 
+mod backlog;
 mod pace;
 mod queued;
 
 use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -22,19 +24,20 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{MicroTime, Time};
 use kube::Resource;
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use kube::core::Request;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::debug;
 
 use crate::clock::{Clock, SystemClock};
 use crate::event_correlator::{Correlator, Verdict};
+use backlog::Backlog;
 use pace::Pace;
 use queued::{Occurrence, Queued};
 
-/// About 12 MB of events, which take at least four minutes to write; later ones would be too late to be of use.
-const QUEUE_MAX: usize = 50_000;
-/// Concurrent writes: enough for the API server's event throughput, and few compared with its other load.
-const WRITES_MAX: usize = 8;
+/// Concurrent writes: enough for the API server's event throughput, and few compared with its other load. One
+/// namespace gets half, since its writes are retried for a minute while it exceeds its rate limit.
+const WRITES_MAX: usize = 16;
 /// Upstream's number of tries when the API server cannot be reached.
 const TRIES_MAX: u32 = 12;
 const RETRY_MIN: Duration = Duration::from_millis(100);
@@ -82,7 +85,9 @@ pub fn object_reference<K: Resource<DynamicType = ()>>(object: &K) -> ObjectRefe
 /// Records a component's Events; clones share the queue.
 #[derive(Debug, Clone)]
 pub struct EventRecorder {
-    queue: mpsc::Sender<Queued>,
+    backlog: Arc<Mutex<Backlog>>,
+    /// Wakes the task that writes, which ends when this is closed and the backlog is empty.
+    wake: mpsc::Sender<()>,
     target: Target,
 }
 
@@ -90,10 +95,11 @@ impl EventRecorder {
     /// A recorder for `component` (for instance `kubelet`) on `host` (empty where upstream leaves it so). Must be
     /// called within a tokio runtime; its task ends with the last clone.
     pub fn new(client: kube::Client, component: &str, host: &str) -> Self {
-        let (queue, events) = mpsc::channel(QUEUE_MAX);
+        let (wake, woken) = mpsc::channel(1);
+        let backlog = Arc::new(Mutex::new(Backlog::default()));
         let source = Source { component: component.to_owned(), host: host.to_owned() };
-        tokio::spawn(write_events(client, source, events));
-        Self { queue, target: Target::ControllerManager }
+        tokio::spawn(write_events(client, source, backlog.clone(), woken));
+        Self { backlog, wake, target: Target::ControllerManager }
     }
 
     /// Counts dropped events in the metrics of `target` instead of the controller manager's.
@@ -166,10 +172,19 @@ impl EventRecorder {
         if event.action.is_some() {
             event.message = truncated(event.message);
         }
-        if self.queue.try_send(event.into()).is_err() {
+        let (namespace, event) = (namespace_of(&event.object), Queued::from(event));
+        if self.backlog.lock().push(namespace, event) {
+            // If the channel is full, the task wakes anyway.
+            let _ = self.wake.try_send(());
+        } else {
             DROPPED.of(self.target).inc();
         }
     }
+}
+
+/// The namespace of the Events about an object.
+fn namespace_of(object: &ObjectReference) -> String {
+    object.namespace.clone().filter(|namespace| !namespace.is_empty()).unwrap_or_else(|| "default".into())
 }
 
 /// The component that reports events.
@@ -181,8 +196,7 @@ struct Source {
 impl Source {
     fn event(&self, occurrence: Occurrence) -> Event {
         let Occurrence { object, related, annotations, type_, reason, action, message, at: now } = occurrence;
-        let namespace =
-            object.namespace.clone().filter(|ns| !ns.is_empty()).unwrap_or_else(|| "default".into());
+        let namespace = namespace_of(&object);
         let name = format!("{}.{:x}", object.name.as_deref().unwrap_or(""), now.as_nanosecond());
         Event {
             metadata: ObjectMeta {
@@ -231,6 +245,7 @@ fn truncated(mut message: String) -> String {
 struct CompletedWrite {
     /// The name of the Event.
     name: String,
+    namespace: String,
     /// The replacement, if the Event to update no longer existed.
     successor: Option<Event>,
 }
@@ -243,35 +258,63 @@ struct Writer {
     /// The Events being written, by name, each with its next pending state. Only the newest is kept, since it
     /// supersedes earlier ones.
     behind: HashMap<String, Option<Box<Event>>>,
+    /// The namespace of each write in flight.
+    namespaces: Vec<String>,
 }
 
-async fn write_events(client: kube::Client, source: Source, mut events: mpsc::Receiver<Queued>) {
-    let flights = FuturesUnordered::new();
-    let mut writer = Writer { client, correlator: Correlator::default(), flights, behind: HashMap::new() };
+async fn write_events(
+    client: kube::Client,
+    source: Source,
+    backlog: Arc<Mutex<Backlog>>,
+    mut woken: mpsc::Receiver<()>,
+) {
+    let mut writer = Writer {
+        client,
+        correlator: Correlator::default(),
+        flights: FuturesUnordered::new(),
+        behind: HashMap::new(),
+        namespaces: Vec::new(),
+    };
     let mut open = true;
     let mut pace = Pace::new(Instant::now());
-    while open || !writer.flights.is_empty() {
+    loop {
         let early = pace.wait(Instant::now());
-        let may_take = open && writer.flights.len() < WRITES_MAX;
+        let has_room = writer.flights.len() < WRITES_MAX;
+        let may_take = has_room && early.is_zero();
+        let (event, waiting) = {
+            let mut backlog = backlog.lock();
+            let event = if may_take { backlog.pop(|namespace| writer.may_write(namespace)) } else { None };
+            (event, backlog.count())
+        };
+        if let Some(event) = event {
+            let event = Occurrence::from(event);
+            // The spam filter judges by when an event happened, however long it has waited.
+            let at = event.at;
+            if writer.take(source.event(event), at) {
+                pace.wrote(waiting, Instant::now());
+            }
+            // Events that the filter drops are not paced.
+            tokio::task::consume_budget().await;
+            continue;
+        }
+        if !open && waiting == 0 && writer.flights.is_empty() {
+            return;
+        }
         tokio::select! {
-            event = events.recv(), if may_take && early.is_zero() => match event {
-                Some(event) => {
-                    let event = Occurrence::from(event);
-                    // The spam filter judges by when an event happened, however long it has waited.
-                    let at = event.at;
-                    if writer.take(source.event(event), at) {
-                        pace.wrote(events.len(), Instant::now());
-                    }
-                }
-                None => open = false,
-            },
+            signal = woken.recv(), if open && may_take => open = signal.is_some(),
             Some(landed) = writer.flights.next() => writer.finish_write(landed),
-            () = tokio::time::sleep(early), if may_take && !early.is_zero() => {}
+            () = tokio::time::sleep(early), if has_room && !early.is_zero() => {}
         }
     }
 }
 
 impl Writer {
+    /// Whether a namespace has fewer writes in flight than remain free.
+    fn may_write(&self, namespace: &str) -> bool {
+        let held = self.namespaces.iter().filter(|other| *other == namespace).count();
+        held + self.namespaces.len() < WRITES_MAX
+    }
+
     /// Returns whether the event passed the spam filter.
     fn take(&mut self, event: Event, now: Timestamp) -> bool {
         match self.correlator.correlate(event, now) {
@@ -290,7 +333,8 @@ impl Writer {
     fn write(&mut self, event: Box<Event>, is_there: bool) {
         let name = event.metadata.name.clone().unwrap_or_default();
         self.behind.insert(name.clone(), None);
-        let client = self.client.clone();
+        let (client, namespace) = (self.client.clone(), namespace_of(&event.involved_object));
+        self.namespaces.push(namespace.clone());
         self.flights.push(Box::pin(async move {
             let successor = if is_there {
                 update(&client, *event).await
@@ -298,11 +342,14 @@ impl Writer {
                 create(&client, &event).await;
                 None
             };
-            CompletedWrite { name, successor }
+            CompletedWrite { name, namespace, successor }
         }));
     }
 
     fn finish_write(&mut self, landed: CompletedWrite) {
+        if let Some(index) = self.namespaces.iter().position(|namespace| *namespace == landed.namespace) {
+            self.namespaces.swap_remove(index);
+        }
         let mut next = self.behind.remove(&landed.name).flatten();
         if let Some(successor) = landed.successor {
             if let Some(next) = &mut next {
@@ -388,8 +435,6 @@ where
 mod tests {
     use super::*;
     use http_body_util::BodyExt;
-    use parking_lot::Mutex;
-    use std::sync::Arc;
 
     /// The requests in flight, their peak, and the log of requests.
     type Requests = (usize, usize, Vec<(http::Method, i64)>);
@@ -435,7 +480,33 @@ mod tests {
             recorder.event(about(&format!("pod-{n}")), EventType::Normal, "Scheduled", "assigned");
         }
         let (_, at_once, requests) = written(&seen).await;
-        assert_eq!((at_once, requests.len()), (WRITES_MAX, 100));
+        assert_eq!((at_once, requests.len()), (WRITES_MAX / 2, 100));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rate_limited_namespace_does_not_delay_the_events_of_another() {
+        let written = Arc::new(Mutex::new(0_usize));
+        let counted = written.clone();
+        let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            let is_limited = request.uri().path().contains("/busy/");
+            *counted.lock() += usize::from(!is_limited);
+            let mut response = http::Response::new(http_body_util::Full::new(bytes::Bytes::new()));
+            if is_limited {
+                *response.status_mut() = http::StatusCode::TOO_MANY_REQUESTS;
+            }
+            std::future::ready(Ok::<_, tower::BoxError>(response))
+        });
+        let client = crate::in_process(service, isopod_api::identity::UserInfo::authenticated("tester", &[]));
+        let recorder = EventRecorder::new(client, "tester", "");
+        for namespace in ["busy", "quiet"] {
+            for n in 0..50 {
+                let object =
+                    ObjectReference { namespace: Some(namespace.into()), ..about(&format!("pod-{n}")) };
+                recorder.event(object, EventType::Normal, "Scheduled", "assigned");
+            }
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+        assert_eq!(*written.lock(), 50);
     }
 
     #[tokio::test(start_paused = true)]
@@ -471,11 +542,12 @@ mod tests {
 
     #[test]
     fn only_an_event_with_an_action_has_its_message_cut() {
-        let (queue, mut events) = mpsc::channel(1);
-        let recorder = EventRecorder { queue, target: Target::ControllerManager };
-        let mut length = |action| {
+        let (wake, _woken) = mpsc::channel(1);
+        let recorder = EventRecorder { backlog: Arc::default(), wake, target: Target::ControllerManager };
+        let length = |action| {
             recorder.annotated(about("p"), None, EventType::Warning, "Failed", "x".repeat(2000), action);
-            Occurrence::from(events.try_recv().unwrap()).message.len()
+            let event = recorder.backlog.lock().pop(|_| true);
+            Occurrence::from(event.unwrap()).message.len()
         };
         assert_eq!((length(None), length(Some("Binding"))), (2000, MESSAGE_BYTES_MAX));
     }
