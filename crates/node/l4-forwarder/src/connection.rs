@@ -3,7 +3,7 @@
 use super::half::Half;
 use super::pipes::Pipes;
 use super::sockets;
-use isopod_connection_limits::Permit;
+use isopod_connection_limits::{Permit, Share};
 use isopod_handover::InFlight;
 use isopod_proxy_core::input::Protocol;
 use isopod_proxy_core::{Candidates, Policy};
@@ -103,7 +103,7 @@ pub(super) struct Connection {
     down: Half,
     attempt: Option<Box<Attempt>>,
     _in_flight: InFlight,
-    _permit: Permit,
+    _permit: (Permit, Share),
     _active: Option<Active>,
 }
 
@@ -115,7 +115,7 @@ impl Connection {
         protocol: Protocol,
         attempt: Option<Attempt>,
         in_flight: InFlight,
-        permit: Permit,
+        permit: (Permit, Share),
         active: Option<Active>,
     ) -> Self {
         Self {

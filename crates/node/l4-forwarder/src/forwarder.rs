@@ -7,7 +7,7 @@
 use super::lane::Lane;
 use super::sockets::{self, Socket};
 use super::{tcp, udp};
-use isopod_connection_limits::{ConnectionLimit, open_files_max};
+use isopod_connection_limits::{ConnectionLimit, NamespaceShare, Shares, open_files_max};
 use isopod_handover::{Owner, Registration};
 use isopod_proxy_core::model::Tuple;
 use isopod_proxy_core::{Clients, Frontend, FrontendConfig, Policy, Protocol};
@@ -43,6 +43,8 @@ pub(super) struct ListeningPort {
     pub(super) socket: Socket,
     at: Frontend,
     policy: RwLock<Arc<Policy>>,
+    /// The connections of the policy's namespace.
+    pub(super) share: RwLock<NamespaceShare>,
     turn: AtomicUsize,
     _kept: Registration,
 }
@@ -62,6 +64,8 @@ pub(super) struct Shared {
     listening_ports: RwLock<HashMap<u64, ListeningPort>>,
     /// Of all ports together.
     pub(super) connections: ConnectionLimit,
+    /// The same connections, by namespace.
+    namespaces: Shares,
     next_door: AtomicU64,
     lanes: Vec<Lane>,
     udp: Epoll,
@@ -175,6 +179,7 @@ impl Forwarder {
         let shared = Arc::new(Shared {
             listening_ports: RwLock::default(),
             connections: ConnectionLimit::new("userspace forwarding", connections_max),
+            namespaces: Shares::generous(connections_max),
             next_door: AtomicU64::new(0),
             lanes: (0..count).map(|_| Lane::new()).collect::<Result<_, _>>()?,
             udp: Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?,
@@ -199,8 +204,15 @@ impl Forwarder {
     /// Opens a port in the network namespace of the calling thread.
     pub fn open(&self, at: Frontend, on: SocketAddr, policy: Arc<Policy>) -> io::Result<ListenerGuard> {
         let (socket, kept) = sockets::serve(self.owner, on, at.protocol(), &policy)?;
-        let listening_port =
-            ListeningPort { socket, at, policy: RwLock::new(policy), turn: AtomicUsize::new(0), _kept: kept };
+        let share = RwLock::new(self.shared.namespaces.of(policy.namespace()));
+        let listening_port = ListeningPort {
+            socket,
+            at,
+            policy: RwLock::new(policy),
+            share,
+            turn: AtomicUsize::new(0),
+            _kept: kept,
+        };
         let number = self.shared.next_door.fetch_add(1, Ordering::Relaxed);
         let mut listening_ports = self.shared.listening_ports.write();
         self.shared.watch(&listening_port, number)?;
@@ -225,6 +237,9 @@ impl ListenerGuard {
     pub fn set_policy(&self, policy: Arc<Policy>) {
         let Some(listening_port) = self.shared.listening_port(self.number) else { return };
         let old = std::mem::replace(&mut *listening_port.policy.write(), policy.clone());
+        if old.namespace() != policy.namespace() {
+            *listening_port.share.write() = self.shared.namespaces.of(policy.namespace());
+        }
         if old.audience() != policy.audience() {
             sockets::filter_sources(&*listening_port, &policy);
         }
@@ -296,6 +311,32 @@ mod tests {
             let held: Vec<_> = (0..6).filter_map(|_| connect("127.0.0.1:80")).collect();
             assert_eq!(held.len(), 4);
             assert!(connect("[::1]:80").is_some(), "another address has its own share");
+        });
+    }
+
+    #[test]
+    fn the_services_of_one_namespace_leave_connections_for_another() {
+        isolated(|| {
+            let forwarder = Forwarder::start_limited(Owner::Services, 64).unwrap();
+            let endpoint = TcpListener::bind("127.0.0.1:90").unwrap();
+            let _open = [(80, "busy/web"), (81, "other/web")].map(|(port, service)| {
+                let on = SocketAddr::from(([127, 0, 0, 1], port));
+                let at = Frontend::Ip(Tuple { protocol: Protocol::Tcp, ip: on.ip(), port });
+                let policy = Policy::only(at, endpoint.local_addr().unwrap()).of_service(&Arc::from(service));
+                forwarder.open(at, on, Arc::new(policy)).unwrap()
+            });
+            std::thread::spawn(move || {
+                let greet = |mut server: TcpStream| server.write_all(b"!").map(|()| server);
+                let _held: Vec<_> = endpoint.incoming().flatten().map(greet).take(2).collect();
+            });
+            let connect = |to: &str| {
+                let mut client = TcpStream::connect(to).ok()?;
+                client.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+                client.read_exact(&mut [0]).ok().map(|()| client)
+            };
+            let _of_other_clients = forwarder.shared.namespaces.of("busy").take(59).unwrap();
+            let clients = ["127.0.0.1:80", "127.0.0.1:80", "127.0.0.1:81"].map(connect);
+            assert_eq!(clients.each_ref().map(Option::is_some), [true, false, true]);
         });
     }
 

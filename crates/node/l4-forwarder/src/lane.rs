@@ -3,7 +3,7 @@
 //! The kernel wakes the same idle thread for every new client, so long-lived connections that arrive one at a time
 //! would all end up on one CPU. A thread with clearly more connections than another therefore hands new ones over.
 
-use isopod_connection_limits::Permit;
+use isopod_connection_limits::{Permit, Share};
 use isopod_handover::InFlight;
 use isopod_proxy_core::{Candidates, Policy};
 use isopod_traffic::Active;
@@ -29,7 +29,8 @@ pub(super) struct Client {
     pub(super) policy: Arc<Policy>,
     pub(super) candidates: Candidates,
     pub(super) in_flight: InFlight,
-    pub(super) permit: Permit,
+    /// Of the client's address, and of the Service's namespace.
+    pub(super) permit: (Permit, Share),
     /// Set if the traffic of its Service is counted.
     pub(super) active: Option<Active>,
 }

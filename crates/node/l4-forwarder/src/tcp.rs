@@ -122,7 +122,10 @@ impl Worker<'_> {
             return reset(&stream);
         }
         let from = from.ip();
-        let Some(permit) = self.shared.connections.admit_protected(from) else { return reset(&stream) };
+        let share = listening_port.share.read().take(1);
+        let Some(permit) = self.shared.connections.admit_protected(from).zip(share) else {
+            return reset(&stream);
+        };
         let candidates = self.shared.candidates(&listening_port, &policy, from);
         drop(listening_port);
         let meter = policy.metered_service().map(Meter::of);

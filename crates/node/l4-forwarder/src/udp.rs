@@ -8,6 +8,7 @@ use super::datagram::{self, Peer};
 use super::forwarder::{LISTENER_BIT, ListeningPort, STOP, Shared};
 use super::slots::{Key, Slots};
 use super::sockets::{self, Socket};
+use isopod_connection_limits::keys_to_evict;
 use isopod_handover::{InFlight, Stage};
 use isopod_proxy_core::{Candidates, Policy};
 use isopod_traffic::{Active, Meter};
@@ -27,7 +28,7 @@ const BATCH: usize = 32;
 
 const DATAGRAM_BYTES_MAX: usize = 65_536;
 
-/// Maximum number of flows, each with a socket. Beyond it, the least recently active are evicted.
+/// Maximum number of flows, each with a socket. Beyond it, the namespaces that fill the table lose their oldest.
 const FLOWS_MAX: usize = 16_384;
 
 /// Idle timeouts of a flow. Those for unanswered flows and for flows with several requests match conntrack's. A single
@@ -270,13 +271,55 @@ impl Worker<'_> {
         }
     }
 
-    /// Evicts the least recently active half of the flows, so that evictions are rare.
     fn make_room(&mut self) {
-        let mut all: Vec<(Instant, Key)> = self.flows.iter().map(|(key, flow)| (flow.used, key)).collect();
-        let half = all.len() / 2;
-        all.select_nth_unstable_by_key(half, |(used, _)| *used);
-        for (_, key) in &all[..half] {
-            self.end(*key);
+        for key in flows_to_evict(&self.flows) {
+            self.end(key);
         }
+    }
+}
+
+/// The least recently active flows of the namespaces that have many.
+fn flows_to_evict(flows: &Slots<Flow>) -> Vec<Key> {
+    keys_to_evict(flows.iter().map(|(key, flow)| (flow.policy.namespace(), flow.used, key)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_proxy_core::model::Tuple;
+    use isopod_proxy_core::{Frontend, Protocol};
+
+    #[test]
+    fn a_flood_of_flows_evicts_none_of_another_namespace() {
+        let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+        let endpoint = socket.local_addr().unwrap();
+        socket.send_to(b"?", endpoint).unwrap();
+        socket.peek_from(&mut [0]).unwrap();
+        let (_, peer) = datagram::receive(&socket, &mut [0]).unwrap();
+        let at = Frontend::Ip(Tuple { protocol: Protocol::Udp, ip: endpoint.ip(), port: endpoint.port() });
+        let (mut flows, start) = (Slots::default(), Instant::now());
+        let mut keys = Vec::new();
+        for second in 0..9 {
+            let service = if second == 0 { "quiet/game" } else { "busy/dns" };
+            let policy = Policy::only(at, endpoint).of_service(&Arc::from(service));
+            let flow = Flow {
+                server: socket.try_clone().unwrap(),
+                peer,
+                listening_port: 0,
+                candidates: policy.candidates(endpoint.ip(), None, 0).peekable(),
+                policy: Arc::new(policy),
+                endpoint,
+                question: None,
+                in_flight: None,
+                asked_again: false,
+                answered: false,
+                refused: false,
+                used: start + Duration::from_secs(second),
+                _active: None,
+            };
+            keys.push(flows.insert(flow).unwrap());
+        }
+        let evicted = flows_to_evict(&flows);
+        assert!(evicted.len() == 4 && keys[1..5].iter().all(|key| evicted.contains(key)), "{evicted:?}");
     }
 }

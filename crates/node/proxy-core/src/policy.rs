@@ -73,13 +73,19 @@ impl Policy {
     /// Names the Service (`namespace/name`) that has the frontend.
     #[must_use]
     pub fn of_service(self, service: &Arc<str>) -> Self {
-        Self { service: self.offer.is_metered.then(|| service.clone()), ..self }
+        Self { service: Some(service.clone()), ..self }
     }
 
     /// The Service, if its traffic is counted for an autoscaler.
     #[must_use]
     pub fn metered_service(&self) -> Option<&str> {
-        self.service.as_deref()
+        self.service.as_deref().filter(|_| self.offer.is_metered)
+    }
+
+    /// The namespace of the Service; empty without one.
+    #[must_use]
+    pub fn namespace(&self) -> &str {
+        self.service.as_deref().and_then(|service| service.split('/').next()).unwrap_or_default()
     }
 
     /// The frontend's configuration.
