@@ -53,6 +53,10 @@ impl Error {
         name(self.code)
     }
 
+    fn deadline_exceeded() -> Self {
+        Self { code: Code::DeadlineExceeded, message: "context deadline exceeded".to_owned() }
+    }
+
     fn unavailable(message: String) -> Self {
         Self { code: Code::Unavailable, message }
     }
@@ -60,14 +64,16 @@ impl Error {
 
 impl From<tonic::Status> for Error {
     fn from(status: tonic::Status) -> Self {
+        // tonic reports the expiry of its own timer as a cancellation.
+        if status.code() == Code::Cancelled && status.message() == tonic::TimeoutExpired(()).to_string() {
+            return Self::deadline_exceeded();
+        }
         Self { code: status.code(), message: status.message().to_owned() }
     }
 }
 
 async fn within<T>(limit: Duration, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-    tokio::time::timeout(limit, call).await.unwrap_or_else(|_| {
-        Err(Error { code: Code::DeadlineExceeded, message: "context deadline exceeded".to_owned() })
-    })
+    tokio::time::timeout(limit, call).await.unwrap_or_else(|_| Err(Error::deadline_exceeded()))
 }
 
 /// The socket of a plugin.
