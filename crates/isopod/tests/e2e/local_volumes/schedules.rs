@@ -43,6 +43,8 @@ fn a_scheduled_backup_finds_a_flipped_bit_and_status_fails_until_the_damaged_bac
     it.must("backup check --read-data")?;
     it.must("status --timeout-seconds 20")?;
 
+    ensure!(it.must("backup schedule --every 12h")?.contains("keeping 3, 7 daily"));
+    await_schedule(&it, "last made: ")?;
     it.refuses(
         &format!("backup schedule --name short --every 1h --keep 1 {REPOSITORY}"),
         "prunes the same backups",

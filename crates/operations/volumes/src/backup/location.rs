@@ -77,7 +77,9 @@ impl RepositoryFlags {
                     "--repository: only a directory and s3:URL are supported; write ./{text} for a directory"
                 )
             }
-            None => SnapshotLocation::Directory(std::path::absolute(text).context("--repository")?),
+            None => SnapshotLocation::Directory(
+                std::path::absolute(text).context("--repository")?.components().collect(),
+            ),
         };
         // As restic reads it.
         let passphrase = flag_file::text("passphrase-file", file)?.trim().to_owned();

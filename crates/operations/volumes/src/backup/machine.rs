@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
-use isopod_backup::restored::{BACKUP_SCHEDULE, REVIVED_CAS, prepare_start};
+use isopod_backup::restored::{REVIVED_CAS, prepare_start};
 use isopod_cli::output::{list, size};
 use isopod_installation::data_dir;
 use isopod_installation::node::hostname;
@@ -137,7 +137,11 @@ pub(super) fn restore(
     println!("restored {} to {}", backup.name, data_dir.display());
     lines.iter().chain(rotation.iter().filter(|_| !done.replaced_cas)).for_each(|line| println!("{line}"));
     explain(&manifest, backup, &own, &others, flags);
-    if !data_dir.join(BACKUP_SCHEDULE).exists() {
+    if !super::schedule::storage::own_copy(data_dir)
+        .ok()
+        .flatten()
+        .is_some_and(|own| own.belongs_to(&backup.scope.cluster))
+    {
         match manifest.has_schedule {
             true => println!(
                 "the backup schedule is paused: unless the original cluster still runs, run `isopod backup schedule --resume`"

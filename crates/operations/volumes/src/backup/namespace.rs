@@ -257,8 +257,8 @@ impl Restore<'_> {
         }
         ensure!(
             existing.is_empty() || self.flags.skip_existing,
-            "namespace {} has the claims {}, which are never overwritten: restore with --as NAME, restore their files with --claim NAME, or \
-             pass --skip-existing",
+            "namespace {} has the claims {}, which are never overwritten: restore with --as NAME, replace the files of a bound one with --claim NAME, \
+             delete one that is Pending, or pass --skip-existing",
             self.new,
             list(&existing)
         );

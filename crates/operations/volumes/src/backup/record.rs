@@ -72,13 +72,16 @@ pub(super) async fn mark_volumes(api: &kube::Client, run: &Run, entries: &[Entry
     Ok(())
 }
 
-/// Notes that the newest backup in a repository is gone, if no later one has replaced it. Returns a message then.
+/// Notes that the newest backups in a repository are gone, if no later one has replaced them. Returns a message then.
 pub(super) fn note_vanished(record: &mut Record, repository: &str, backups: &[Backup]) -> Option<String> {
-    let run = record.runs.iter_mut().find(|run| run.repository == repository && run.error.is_none())?;
-    if backups.iter().any(|backup| backup.time >= run.time && backup.scope.namespace == run.namespace) {
-        return None;
-    }
-    Some(run.error.insert(format!("backup {} is gone from the repository", run.name)).clone())
+    let is_gone = |run: &Run| {
+        !backups.iter().any(|backup| backup.time >= run.time && backup.scope.namespace == run.namespace)
+    };
+    let runs = record.runs.iter_mut().filter(|run| run.repository == repository && run.error.is_none());
+    // All at once, or each check would report the next older one.
+    let note =
+        |run: &mut Run| run.error.insert(format!("backup {} is gone from the repository", run.name)).clone();
+    Vec::from_iter(runs.take_while(|run| is_gone(run)).map(note)).into_iter().next()
 }
 
 /// Records what a command has found out about a repository, if a server runs here.

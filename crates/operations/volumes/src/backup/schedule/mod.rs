@@ -6,6 +6,7 @@ pub(super) mod storage;
 mod task;
 mod timing;
 
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -16,6 +17,7 @@ use isopod_installation::node_record::NodeRecord;
 use isopod_installation::process::Process;
 use isopod_local_volume::backups::Record;
 use isopod_repository::{Access, Error, Retention};
+use isopod_snapshot::SnapshotLocation;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -36,7 +38,7 @@ const DEFAULT_VERIFY_PERCENT: u8 = 5;
 #[derive(Args, Debug, Clone)]
 pub(super) struct Flags {
     /// Interval such as 6h, or cron schedule in UTC such as "0 3 * * *"; omit it to show the schedules. Without a
-    /// retention flag, 7 backups are kept
+    /// retention flag, a new schedule keeps 7 backups
     #[arg(long, value_name = "SCHEDULE")]
     every: Option<String>,
     /// Name of a further schedule, such as one for a second repository [default: "default"; with --off and --resume, all]
@@ -80,13 +82,32 @@ pub(super) struct Schedule {
     server: String,
     #[serde(default)]
     is_paused: bool,
+    /// The ID of the cluster for which it was set.
+    cluster: Option<String>,
 }
 
 impl Schedule {
     /// Whether it makes backups of the same kind in the same repository, which a prune cannot tell from its own.
     fn shares_backups(&self, other: &Self) -> bool {
-        self.location.place.to_string() == other.location.place.to_string()
-            && self.settings.namespace == other.settings.namespace
+        let [own, others] = [self, other].map(|schedule| schedule.location.place.to_string());
+        Path::new(&own) == Path::new(&others) && self.settings.namespace == other.settings.namespace
+    }
+
+    /// The same through a symlink or a bind mount. It waits for both disks.
+    fn shares_backups_on_disk(&self, other: &Self) -> bool {
+        let inode = |schedule: &Self| match &schedule.location.place {
+            SnapshotLocation::Directory(path) => {
+                path.join("config").metadata().ok().map(|file| (file.dev(), file.ino()))
+            }
+            SnapshotLocation::S3(_) => None,
+        };
+        self.settings.namespace == other.settings.namespace
+            && inode(self).is_some_and(|own| Some(own) == inode(other))
+    }
+
+    /// Whether the cluster with that ID may run it without being asked.
+    pub(super) fn belongs_to(&self, cluster: &str) -> bool {
+        self.cluster.as_deref().is_none_or(|own| own == cluster)
     }
 
     fn retention(&self) -> Retention {
@@ -117,21 +138,33 @@ pub(super) fn set(flags: &Flags, data_dir: &Path) -> Result<()> {
         require_repository(&location, flags.repository != RepositoryFlags::default())?;
         let has_periods = Retention { last: 0, ..flags.retention.retention() } != Retention::default();
         let keep = flags.retention.keep.map_or(DEFAULT_KEEP, |count| count as usize);
+        // A change of the time must not prune what the rules have kept.
+        let (keep, retention) = match schedules.get(&name) {
+            Some(earlier) if flags.retention == RetentionFlags::default() => {
+                (earlier.keep, earlier.retention)
+            }
+            _ if has_periods => (u32::MAX as usize, Some(flags.retention)),
+            _ => (keep, None),
+        };
         let schedule = Schedule {
             every,
-            keep: if has_periods { u32::MAX as usize } else { keep },
+            keep,
             since: now(),
-            settings: flags.settings.clone(),
+            settings: own
+                .filter(|_| flags.settings == Settings::default())
+                .map_or(&flags.settings, |own| &own.settings)
+                .clone(),
             location,
-            retention: has_periods.then_some(flags.retention),
-            verify_percent: flags.verify_percent,
+            retention,
+            verify_percent: flags.verify_percent.or(own.and_then(|own| own.verify_percent)),
+            cluster: Some(cluster.id()?),
             name: Some(name.clone()),
             server: node.clone(),
             is_paused: false,
         };
-        if let Some((other, _)) =
-            schedules.iter().find(|(other, own)| **other != name && own.shares_backups(&schedule))
-        {
+        let is_rival =
+            |other: &Schedule| other.shares_backups(&schedule) || schedule.shares_backups_on_disk(other);
+        if let Some((other, _)) = schedules.iter().find(|(other, own)| **other != name && is_rival(own)) {
             bail!(
                 "the schedule {other} makes and prunes the same backups: give one schedule several rules, such as --keep and --keep-daily"
             );
@@ -141,10 +174,17 @@ pub(super) fn set(flags: &Flags, data_dir: &Path) -> Result<()> {
     for (name, paused) in
         schedules.iter().filter(|(name, schedule)| flags.resume && schedule.is_paused && is_named(name))
     {
-        require_repository(&paused.location, false)?;
+        require_repository(&paused.location, false)
+            .with_context(|| format!("the schedule {name} cannot continue (--name resumes another one)"))?;
         changed.insert(
             name.clone(),
-            Schedule { is_paused: false, since: now(), server: node.clone(), ..paused.clone() },
+            Schedule {
+                is_paused: false,
+                since: now(),
+                server: node.clone(),
+                cluster: Some(cluster.id()?),
+                ..paused.clone()
+            },
         );
     }
     if flags.off || !changed.is_empty() {

@@ -14,7 +14,7 @@ use isopod_client::api_error::has_code;
 use isopod_local_volume::backups::NAMESPACE;
 use jiff::Timestamp;
 use k8s_openapi::ByteString;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Namespace, Secret};
 use kube::api::PostParams;
 
 use super::{DEFAULT, Schedule};
@@ -119,10 +119,32 @@ fn migrate(schedules: &mut Schedules, own: &Schedule, node: &str) {
     }
 }
 
-/// Returns the schedules, once they have what the server's files add; `None` if the cluster never had one.
+/// Adds the server's copy to the cluster's schedules. `restored` is the time of the first start after a restore.
 ///
-/// A restore pauses the schedules that this server did not have. The restored cluster may be a test beside the original,
-/// whose backups it would otherwise prune.
+/// A restore pauses the schedules that this server did not have for this cluster. The restored cluster may be a test beside
+/// the original, whose backups it would otherwise prune.
+fn merge(
+    schedules: &mut Schedules,
+    own: Option<&Schedule>,
+    node: &str,
+    cluster: &str,
+    restored: Option<Timestamp>,
+) {
+    schedules.values_mut().for_each(|schedule| schedule.is_paused |= restored.is_some());
+    match own.map(|own| (own, own.name.clone())) {
+        Some((own, Some(name))) if own.belongs_to(cluster) => drop(schedules.insert(name, own.clone())),
+        Some((own, Some(name))) => {
+            schedules.entry(name).or_insert_with(|| Schedule { is_paused: true, ..own.clone() });
+        }
+        Some((own, None)) => {
+            migrate(schedules, &Schedule { cluster: Some(cluster.to_owned()), ..own.clone() }, node)
+        }
+        None => {}
+    }
+    schedules.values_mut().for_each(|schedule| schedule.since = restored.unwrap_or(schedule.since));
+}
+
+/// Returns the schedules, once they have what the server's files add; `None` if the cluster never had one.
 pub(super) async fn synchronize(
     api: &kube::Client,
     node: &str,
@@ -145,16 +167,13 @@ pub(super) async fn synchronize(
             parse(secret)?
         }
         _ => {
-            let change = |schedules: &mut Schedules| {
-                schedules.values_mut().for_each(|schedule| schedule.is_paused |= is_restored);
-                match own.as_ref().map(|own| (own, own.name.clone())) {
-                    Some((own, Some(name))) => drop(schedules.insert(name, own.clone())),
-                    Some((own, None)) => migrate(schedules, own, node),
-                    None => {}
-                }
-                schedules.values_mut().filter(|_| is_restored).for_each(|schedule| schedule.since = started);
-            };
-            edit(api, &change).await?
+            let system = Api::<Namespace>::all(api.clone())
+                .get("kube-system")
+                .await
+                .context("failed to get the cluster's ID")?;
+            let (cluster, restored) =
+                (system.metadata.uid.unwrap_or_default(), is_restored.then_some(started));
+            edit(api, &|schedules| merge(schedules, own.as_ref(), node, &cluster, restored)).await?
         }
     };
     keep_copy(data_dir, &schedules, false)?;
@@ -185,5 +204,33 @@ pub(super) mod tests {
             format!("{name} {} {} {}", own.server, own.location.place, own.retention().last)
         });
         assert_eq!(found.collect::<Vec<_>>(), ["b b /far 3", "default a /near 3"]);
+    }
+
+    #[test]
+    fn a_restore_continues_the_servers_schedule_only_for_the_same_cluster() {
+        let own =
+            Schedule { name: Some(DEFAULT.into()), cluster: Some("staging".into()), ..released("/shared") };
+        for (cluster, has_one, is_paused) in
+            [("staging", true, false), ("production", true, true), ("production", false, true)]
+        {
+            let mut schedules =
+                Schedules::from_iter(has_one.then(|| (DEFAULT.to_owned(), released("/shared"))));
+            merge(&mut schedules, Some(&own), "a", cluster, Some(Timestamp::UNIX_EPOCH));
+            assert_eq!(schedules[DEFAULT].is_paused, is_paused, "{cluster} {has_one}");
+        }
+    }
+
+    #[test]
+    fn schedules_share_backups_under_any_path_of_their_repository() {
+        let directory = tempfile::tempdir().unwrap();
+        let at = |name: &str| released(&format!("{}/{name}", directory.path().display()));
+        for name in ["repository", "other"] {
+            fs::create_dir(directory.path().join(name)).unwrap();
+            fs::write(directory.path().join(name).join("config"), "same").unwrap();
+        }
+        std::os::unix::fs::symlink("repository", directory.path().join("link")).unwrap();
+        let own = at("repository");
+        assert!(own.shares_backups(&at("repository/")) && own.shares_backups_on_disk(&at("link")));
+        assert!(!own.shares_backups(&at("other")) && !own.shares_backups_on_disk(&at("other")));
     }
 }
