@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
+use isopod_api::quantity::Quantity;
 use isopod_client::Api;
 use isopod_installation::admin::admin_client;
 use isopod_local_volume::Client;
@@ -192,17 +193,34 @@ impl Cluster {
         Ok(pods)
     }
 
-    /// Gives a future pod what admission would add, such as default requests, unless that refuses it.
-    pub(crate) fn admit(&self, pod: &mut Pod) {
+    /// Gives a future pod what admission would add, such as default requests. Otherwise returns admission's refusal, if the
+    /// end of the pod that it replaces would not remove the cause.
+    pub(crate) fn admit(&self, pod: &mut Pod) -> Option<String> {
         let mut probe = pod.clone();
         probe.metadata.generate_name = probe.metadata.name.take();
         let pods = Api::<Pod>::namespaced(self.api.clone(), &pod.namespace().unwrap_or_default());
-        if let Ok(admitted) =
-            wait(pods.create(&PostParams { dry_run: true, ..PostParams::default() }, &probe))
-        {
-            pod.spec = admitted.spec;
+        match wait(pods.create(&PostParams { dry_run: true, ..PostParams::default() }, &probe)) {
+            Ok(admitted) => pod.spec = admitted.spec,
+            Err(kube::Error::Api(status))
+                if matches!(status.code, 400 | 403 | 422) && !fits_as_replacement(&status.message) =>
+            {
+                return Some(status.message.clone());
+            }
+            Err(_) => {}
         }
+        None
     }
+}
+
+/// Whether a refusal is that of a quota which the present pods do not exceed.
+fn fits_as_replacement(refusal: &str) -> bool {
+    let amounts = |list: &str| -> Vec<Option<Quantity>> {
+        list.split(',').map(|entry| entry.split_once('=')?.1.parse().ok()).collect()
+    };
+    let lists = refusal.split_once(", used: ").and_then(|(_, rest)| rest.split_once(", limited: "));
+    lists.is_some_and(|(used, limited)| {
+        amounts(used).iter().zip(&amounts(limited)).all(|(used, limit)| used <= limit)
+    })
 }
 
 /// Splits volumes into the smallest groups of one node such that no pod uses two of them.
@@ -305,5 +323,18 @@ mod tests {
         let names =
             |group: &Vec<&Volume>| group.iter().map(|volume| volume.name.as_str()).collect::<String>();
         assert_eq!(groups(&volumes, &pods).iter().map(names).collect::<Vec<_>>(), ["abc", "d"]);
+    }
+
+    #[test]
+    fn a_full_quota_admits_a_replacement_and_an_exceeded_one_does_not() {
+        let refusal = |used| {
+            format!(
+                "exceeded quota: q, requested: cpu=1,pods=1, used: cpu={used},pods=2, limited: cpu=2,pods=2"
+            )
+        };
+        assert!(
+            super::fits_as_replacement(&refusal("2000m")) && !super::fits_as_replacement(&refusal("2500m"))
+        );
+        assert!(!super::fits_as_replacement("failed quota: q: must specify requests.cpu for: main"));
     }
 }

@@ -85,7 +85,8 @@ pub(crate) fn future_pods(resource: &str, object: &Value, claims: &[&str]) -> Ve
     names.dedup();
     names.extend(names.is_empty().then(|| name.to_owned()));
     let pod = |name: String| {
-        let metadata = json!({"name": name, "namespace": object["metadata"]["namespace"], "labels": template["metadata"]["labels"]});
+        let metadata = json!({"name": name, "namespace": object["metadata"]["namespace"],
+            "labels": template["metadata"]["labels"], "annotations": template["metadata"]["annotations"]});
         let mut pod = json!({"metadata": metadata, "spec": template["spec"]});
         let own = volumes.iter().map(|volume| json!({"name": volume, "persistentVolumeClaim": {"claimName": format!("{volume}-{name}")}}));
         let shared = items(&template["spec"]["volumes"])

@@ -112,6 +112,12 @@ fn a_move_is_refused_unless_its_pods_can_run_on_the_other_node() -> Result<()> {
     it.refuses("volume move data --to agent-1", "pod bare has no controller")?;
     it.kubectl("taint node agent-1 special:NoSchedule")?;
     it.refuses("volume move data --to agent-1 --force", "untolerated taint")?;
+    it.kubectl("create quota cpu --hard=requests.cpu=1")?;
+    until("the quota is in force", TIMEOUT, || {
+        it.refuses("volume move data --to agent-1 --force", "must specify requests.cpu")
+    })?;
+    it.kubectl("delete quota cpu")?;
+    it.kubectl("create quota pods --hard=pods=1")?;
     it.kubectl("taint node agent-1 special-")?;
     until("the move is accepted", TIMEOUT, || it.must(&format!("volume move --from {} --force", it.server)))?;
     ensure!(it.node_of("default/bare")? == AGENT && directories(&it.cluster.data_dir()).is_empty());

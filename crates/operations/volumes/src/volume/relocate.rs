@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args};
 use isopod_api::keys::LOCAL_PROVISIONER;
 use isopod_cli::output::{format_error, list, size};
 use isopod_client::Api;
+use isopod_client::api_error::has_code;
 use isopod_installation::process::pause;
 use isopod_local_volume::Move;
 use isopod_local_volume::messages::{ReplaceOptions, StateOptions};
@@ -46,7 +47,7 @@ pub(super) struct Flags {
     /// Also move the volumes of pods that have no controller; this command then creates those pods again
     #[arg(long)]
     force: bool,
-    /// Move the volumes to --to even if the scheduler would not place their pods there now
+    /// Move the volumes to --to even if admission or the scheduler would refuse their pods now
     #[arg(long, requires = "to")]
     skip_scheduling_check: bool,
 }
@@ -111,6 +112,10 @@ fn warn_of_snapshots(cluster: &Cluster, node: &str) -> Result<()> {
     Ok(())
 }
 
+fn has_controller(pod: &Pod) -> bool {
+    pod.owner_references().iter().any(|owner| owner.controller == Some(true))
+}
+
 /// The node that suits the present and future pods of a group.
 fn choose(cluster: &Cluster, group: &[&Volume], flags: &Flags) -> Result<String> {
     let (mut planner, namespace) =
@@ -125,7 +130,17 @@ fn choose(cluster: &Cluster, group: &[&Volume], flags: &Flags) -> Result<String>
         planner.assume(&other[0].node, other, &pods, false);
     }
     pods.retain(|pod| !flags.skip_scheduling_check && group.iter().any(|volume| volume.is_used_by(pod)));
-    pods.iter_mut().filter(|pod| pod.metadata.uid.is_none()).for_each(|pod| cluster.admit(pod));
+    let is_in_use = pods.iter().any(|pod| phase(pod) == "Running");
+    for pod in &mut pods {
+        let refusal = match pod.metadata.uid {
+            None => cluster.admit(pod),
+            Some(_) if has_controller(pod) => None,
+            Some(_) => cluster.admit(&mut sanitize::unscheduled(pod)?),
+        };
+        if let Some(why) = refusal.filter(|_| is_in_use) {
+            bail!("its pods could not be created again: {why}");
+        }
+    }
     if let Some(to) = &flags.to {
         return planner.objection(to, group, &pods).map_or_else(|| Ok(to.clone()), |why| Err(anyhow!(why)));
     }
@@ -170,8 +185,6 @@ fn relocate(cluster: &Cluster, group: &[&Volume], label: &str, flags: &Flags) ->
     let pods = cluster.pods(group.iter().copied())?;
     let placed: Vec<&Pod> =
         pods.iter().filter(|pod| pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some())).collect();
-    let has_controller =
-        |pod: &&Pod| pod.owner_references().iter().any(|owner| owner.controller == Some(true));
     let bare: Vec<&Pod> = placed.iter().copied().filter(|pod| !has_controller(pod)).collect();
     if let Some(pod) = bare.first().filter(|_| !flags.force) {
         bail!(
@@ -294,7 +307,13 @@ fn create_again(cluster: &Cluster, pod: &Pod) -> Result<()> {
             ensure!(begun.elapsed() < OUTAGE_MAX, "the old one has not ended");
             pause(POLL);
         }
-        Ok(wait(pods.create(&PostParams::default(), &new)).map(drop)?)
+        loop {
+            match wait(pods.create(&PostParams::default(), &new)) {
+                // A quota counts the old pod until its controller has seen the deletion.
+                Err(error) if has_code(&error, 403) && begun.elapsed() < OUTAGE_MAX => pause(POLL * 10),
+                created => return Ok(created.map(drop)?),
+            }
+        }
     })();
     let manifest = serde_json::to_string(&new)?;
     created.with_context(|| format!("failed to create pod {name} again from {manifest}"))
