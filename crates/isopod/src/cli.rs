@@ -63,6 +63,8 @@ pub(crate) enum Command {
     Backup(isopod_volumes::backup::BackupArgs),
     /// List local volumes, and move them to other nodes
     Volume(isopod_volumes::volume::VolumeArgs),
+    /// List and prune the images of the built-in registry
+    Registry(isopod_volumes::registry::RegistryArgs),
     /// Take over the k3s or kubeadm cluster on this machine
     Import(crate::import::ImportArgs),
     /// Upgrade all nodes to another isopod binary, one at a time, and roll back if one fails

@@ -190,6 +190,7 @@ async fn run(command: Command) -> Result<()> {
         Command::Snapshot(args) => isopod_backup::command::run(args).await,
         Command::Backup(args) => isopod_volumes::backup::run(args).await,
         Command::Volume(args) => isopod_volumes::volume::run(args).await,
+        Command::Registry(args) => isopod_volumes::registry::run(args).await,
         Command::Upgrade(args) => isopod_upgrade::run(args).await,
         Command::Etcd(flags) => components::etcd::run(flags).await,
         Command::Etcdutl(flags) => components::etcdutl::run(flags),

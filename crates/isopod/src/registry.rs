@@ -111,7 +111,10 @@ pub(crate) fn start(
                     "--registry is not served here, since server {owner} has the cluster's registry"
                 );
             }
-            (Some(bound), None) => bound.serve(&clients, &stop),
+            (Some(bound), None) => {
+                bound.registry.record_moved_tags(client.clone());
+                bound.serve(&clients, &stop);
+            }
             (None, None) if before.registry.is_some() => {}
             (None, _) => return,
         }

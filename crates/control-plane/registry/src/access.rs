@@ -35,11 +35,14 @@ pub(crate) enum Caller<'a> {
 }
 
 impl<'a> Caller<'a> {
-    /// A web page can make a browser send requests to loopback, also under a name of its own.
+    /// A web page can make a browser send requests to loopback, also under a name of its own. A browser names the
+    /// page's origin only in some requests, and says in all whether a page made them (Fetch Metadata).
     pub(crate) fn local(headers: &HeaderMap) -> Result<Self, Error> {
         let host = headers.get(HOST).and_then(|host| host.to_str().ok()).unwrap_or_default();
         let address = host.parse::<Address>().or_else(|_| format!("{host}:80").parse());
-        match address.is_ok_and(|address| address.is_loopback()) && !headers.contains_key(ORIGIN) {
+        let is_of_page =
+            headers.contains_key(ORIGIN) || headers.get("sec-fetch-site").is_some_and(|site| site != "none");
+        match address.is_ok_and(|address| address.is_loopback()) && !is_of_page {
             true => Ok(Self::Local),
             false => {
                 Err(Error::Denied("this registry serves only programs that call it as localhost".to_owned()))

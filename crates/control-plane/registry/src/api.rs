@@ -20,11 +20,14 @@ use tokio_util::io::ReaderStream;
 use crate::access::{Caller, Verb};
 use crate::error::Error;
 use crate::names::{Digest, Reference, Repository};
+use crate::store::Record;
 use crate::uploads::{SILENCE_MAX, Upload};
-use crate::{NODE_PREFIX, Registry, manifest};
+use crate::{NODE_PREFIX, Registry, manifest, moved_tags};
 
 const DIGEST: &str = "docker-content-digest";
 const CHUNK_BYTES: usize = 128 << 10;
+/// A page of referrers, which clients limit as they limit a manifest.
+const REFERRERS_BYTES_MAX: usize = manifest::BYTES_MAX / 2;
 
 type Outcome = Result<Response<Body>, Error>;
 
@@ -154,13 +157,13 @@ impl Request<'_> {
                 empty(status(StatusCode::ACCEPTED))
             }
             ("tags", "GET") if last == "list" => {
-                let record = self
-                    .store(repository, |store, name| store.record(name)?.ok_or(Error::NameUnknown))
-                    .await?;
-                let (response, tags) = self.page(record.tags.into_keys().collect());
+                let tags = |store: &Registry, name: &Repository| {
+                    store.read(name, |record| record.tags.into_keys().collect())?.ok_or(Error::NameUnknown)
+                };
+                let (response, tags) = self.page(self.store(repository, tags).await?);
                 json(response, &json!({"name": name, "tags": tags}))
             }
-            ("referrers", "GET") => self.referrers(repository, &digest()?).await,
+            ("referrers", "GET") => self.referrers(repository, digest()?).await,
             _ => Err(Error::Method),
         }
     }
@@ -192,20 +195,36 @@ impl Request<'_> {
         json(response, &json!({"repositories": names}))
     }
 
-    async fn referrers(&self, repository: &Repository, subject: &Digest) -> Outcome {
-        let record =
-            self.store(repository, |store, name| Ok(store.record(name)?.unwrap_or_default())).await?;
-        let (wanted, mut manifests) = (self.query("artifactType"), Vec::new());
-        for (digest, manifest) in record.manifests {
-            if manifest.subject.as_ref() == Some(subject)
-                && (wanted.is_none() || wanted == manifest.descriptor.artifact_type)
-            {
-                manifests.push(manifest::Referrer { digest, descriptor: manifest.descriptor });
+    async fn referrers(&self, repository: &Repository, subject: Digest) -> Outcome {
+        let (wanted, last) = (self.query("artifactType"), self.query("last").unwrap_or_default());
+        let kind = wanted.clone();
+        let page = move |record: Record| {
+            let (mut manifests, mut bytes) = (Vec::new(), 0);
+            for (digest, manifest) in record.manifests {
+                if manifest.subject.as_ref() == Some(&subject)
+                    && (kind.is_none() || kind == manifest.descriptor.artifact_type)
+                    && digest.to_string() > last
+                {
+                    if bytes >= REFERRERS_BYTES_MAX {
+                        return (manifests, true);
+                    }
+                    bytes += manifest.descriptor.bytes() + digest.to_string().len();
+                    manifests.push(manifest::Referrer { digest, descriptor: manifest.descriptor });
+                }
             }
+            (manifests, false)
+        };
+        let (manifests, has_more) =
+            self.store(repository, |store, name| Ok(store.read(name, page)?.unwrap_or_default())).await?;
+        let (mut response, mut filter) = (status(StatusCode::OK), String::new());
+        if let Some(wanted) = wanted {
+            response = response.header("oci-filters-applied", "artifactType");
+            filter = format!("&artifactType={}", isopod_api::names::url_encode(&wanted));
         }
-        let response = wanted.iter().fold(status(StatusCode::OK), |response, _| {
-            response.header("oci-filters-applied", "artifactType")
-        });
+        if let Some(last) = manifests.last().filter(|_| has_more) {
+            let path = self.head.uri.path();
+            response = response.header(LINK, format!("<{path}?last={}{filter}>; rel=\"next\"", last.digest));
+        }
         let index = json!({"schemaVersion": 2, "mediaType": manifest::INDEX, "manifests": manifests});
         document(response, manifest::INDEX, index.to_string().into())
     }
@@ -233,11 +252,36 @@ impl Request<'_> {
         )
     }
 
+    /// What the repository's namespace has stored, if it gets only a share of the disk. Without tokens there are no tenants.
+    async fn held(&self, repository: &Repository) -> Result<Option<u64>, Error> {
+        if !matches!(self.caller, Caller::User(..)) || repository.namespace().is_empty() {
+            return Ok(None);
+        }
+        self.store(repository, |store, name| Ok(Some(store.held_by(name)?))).await
+    }
+
+    async fn record_move(&self, repository: &Repository, tag: &str, digest: &Digest) -> Result<(), Error> {
+        let (Some(client), own) = (self.registry.cluster.get(), tag.to_owned()) else { return Ok(()) };
+        let read = move |store: &Registry, name: &Repository| {
+            Ok(store.read(name, |mut record| record.tags.remove(&own))?)
+        };
+        if self.store(repository, read).await?.flatten().is_none() {
+            return Ok(());
+        }
+        let recorded = moved_tags::record(client.clone(), &repository.to_string(), tag, digest).await;
+        recorded.map_err(|error| Error::Unrecorded(Box::new(error)))
+    }
+
     async fn put_manifest(&self, repository: &Repository, reference: Reference, body: Body) -> Outcome {
+        let _share = self.registry.manifests.take(repository.namespace()).ok_or(Error::TooManyUploads)?;
         let read = tokio::time::timeout(SILENCE_MAX, read_limited(body)).await;
         let bytes = read.unwrap_or(Err(Error::ManifestInvalid("it did not arrive in time".to_owned())))?;
-        let kind = self.header(CONTENT_TYPE).map(str::to_owned);
+        let (kind, held) = (self.header(CONTENT_TYPE).map(str::to_owned), self.held(repository).await?);
+        if let Reference::Tag(tag) = &reference {
+            self.record_move(repository, tag, &Digest::of(&bytes[..], None)?).await?;
+        }
         let add = move |store: &Registry, name: &Repository| {
+            store.require_room(held, bytes.len() as u64)?;
             store.add_manifest(name, &reference, kind.as_deref(), &bytes)
         };
         let (digest, subject) = self.store(repository, add).await?;
@@ -289,7 +333,7 @@ impl Request<'_> {
                 .await
             }
             "PATCH" => {
-                upload.append(body).await?;
+                upload.append(body, self.registry, self.held(repository).await?).await?;
                 empty(progress(StatusCode::ACCEPTED, repository, &upload))
             }
             "DELETE" => {
@@ -307,7 +351,7 @@ impl Request<'_> {
         digest: Digest,
         body: Body,
     ) -> Outcome {
-        upload.append(body).await?;
+        upload.append(body, self.registry, self.held(repository).await?).await?;
         let response = created(repository, "blobs", &digest);
         self.store(repository, move |store, name| store.finish_upload(name, &upload, &digest)).await?;
         empty(response)

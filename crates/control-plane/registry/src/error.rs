@@ -37,10 +37,14 @@ pub(crate) enum Error {
     Method,
     #[error("the path is not part of the distribution API")]
     Path,
-    #[error("too many uploads are in progress")]
+    #[error("{0}: delete images, or run `isopod registry prune` on the server")]
+    NoRoom(&'static str),
+    #[error("too many uploads of this namespace are in progress")]
     TooManyUploads,
     #[error("the API server cannot check the credentials")]
     Unavailable,
+    #[error("failed to record the tag's new build in the cluster: {0}")]
+    Unrecorded(Box<kube::Error>),
     #[error("failed to access the registry's storage: {0}")]
     Storage(#[from] io::Error),
 }
@@ -61,11 +65,12 @@ impl Error {
             Self::NameUnknown => (StatusCode::NOT_FOUND, "NAME_UNKNOWN"),
             Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID"),
             Self::Unauthorized => (StatusCode::UNAUTHORIZED, "UNAUTHORIZED"),
-            Self::Denied(_) => (StatusCode::FORBIDDEN, "DENIED"),
+            // Clients would repeat a push after a server error.
+            Self::Denied(_) | Self::NoRoom(_) => (StatusCode::FORBIDDEN, "DENIED"),
             Self::Method => (StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED"),
             Self::Path => (StatusCode::NOT_FOUND, "UNSUPPORTED"),
             Self::TooManyUploads => (StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS"),
-            Self::Unavailable => (StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE"),
+            Self::Unavailable | Self::Unrecorded(_) => (StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE"),
             Self::Storage(_) => (StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN"),
         }
     }

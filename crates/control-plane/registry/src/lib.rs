@@ -7,7 +7,8 @@
 //! - what a response acknowledges is on disk;
 //! - a blob is stored once, under the digest that was computed here, and is visible only in the repositories that it
 //!   was pushed or mounted to;
-//! - nothing that a manifest needs is removed, unless a client deletes it.
+//! - nothing that a manifest needs is removed, unless a client deletes it;
+//! - a push leaves the store [its space](space).
 //!
 //! It is not a cache or a mirror: it has no names but those under its own [`Address`].
 #![warn(missing_docs)]
@@ -18,10 +19,14 @@ mod api;
 mod backup;
 mod error;
 mod hosting;
+mod inventory;
 mod manifest;
+mod moved_tags;
 mod names;
 mod server;
+mod space;
 mod store;
+mod sweep;
 #[cfg(test)]
 mod tests;
 mod uploads;
@@ -29,7 +34,10 @@ mod uploads;
 pub use address::{Address, DEFAULT_ADDRESS, InvalidAddress, Setting};
 pub use backup::link_files;
 pub use hosting::publish_hosting;
+pub use inventory::{Entry, Kind, Pruned, Retention, Target};
+pub use moved_tags::has_tag_moved;
 pub use server::{Clients, Listener};
+pub use space::{Usage, usage};
 pub use store::Registry;
 
 /// The registry's directory in a server's data directory.

@@ -9,15 +9,14 @@ use crate::names::Digest;
 
 pub(crate) const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const IMAGE: &str = "application/vnd.oci.image.manifest.v1+json";
+const DOCKER_INDEX: &str = "application/vnd.docker.distribution.manifest.list.v2+json";
 /// No other type is stored, so no client can have a page served from here.
-const MEDIA_TYPES: [&str; 4] = [
-    IMAGE,
-    INDEX,
-    "application/vnd.docker.distribution.manifest.v2+json",
-    "application/vnd.docker.distribution.manifest.list.v2+json",
-];
+const MEDIA_TYPES: [&str; 4] =
+    [IMAGE, INDEX, "application/vnd.docker.distribution.manifest.v2+json", DOCKER_INDEX];
 /// The specification's minimum, and the limit of runtimes.
 pub(crate) const BYTES_MAX: usize = 4 << 20;
+/// Limit on what a referrer adds to its repository's record, and to a list of referrers.
+const DESCRIPTOR_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -51,6 +50,17 @@ pub(crate) struct Descriptor {
     pub(crate) annotations: Option<BTreeMap<String, String>>,
 }
 
+impl Descriptor {
+    /// Its size as JSON.
+    pub(crate) fn bytes(&self) -> usize {
+        serde_json::to_vec(self).map_or(0, |json| json.len())
+    }
+
+    pub(crate) fn is_index(&self) -> bool {
+        [INDEX, DOCKER_INDEX].contains(&self.media_type.as_str())
+    }
+}
+
 /// An entry of an index of referrers.
 #[derive(Serialize)]
 pub(crate) struct Referrer {
@@ -66,6 +76,12 @@ pub(crate) struct Manifest {
     pub(crate) subject: Option<Digest>,
     /// Its configuration and layers.
     pub(crate) blobs: Vec<Digest>,
+}
+
+/// What an index lists: manifests, or blobs as in BuildKit's cache. Nothing for an image's manifest.
+pub(crate) fn entries(bytes: &[u8]) -> serde_json::Result<Vec<Digest>> {
+    let document: Document = serde_json::from_slice(bytes)?;
+    Ok(document.manifests.into_iter().flatten().map(|link| link.digest).collect())
 }
 
 impl Manifest {
@@ -103,6 +119,9 @@ impl Manifest {
         // Only a referrer's are ever listed.
         let annotations = annotations.filter(|_| subject.is_some());
         let descriptor = Descriptor { media_type, size: bytes.len() as u64, artifact_type, annotations };
+        if descriptor.bytes() > DESCRIPTOR_BYTES_MAX {
+            return Err(invalid("its artifact type and annotations have more than 64 KiB"));
+        }
         let (subject, blobs) =
             (subject.map(|link| link.digest), blobs.into_iter().map(|link| link.digest).collect());
         Ok((Self { descriptor, subject, blobs }, needed))

@@ -13,7 +13,7 @@ const REPOSITORY_BYTES_MAX: usize = 240;
 const TAG_BYTES_MAX: usize = 128;
 
 /// A name such as `team/app`.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Repository(String);
 
 impl Repository {

@@ -14,11 +14,13 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use isopod_atomic_file::Options;
 use isopod_client::Clock;
+use isopod_connection_limits::Shares;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -33,12 +35,17 @@ const FORMAT: u32 = 1;
 /// How long a blob may wait for its manifest, and an upload for its next part.
 pub(crate) const GRACE_SECONDS: i64 = 3600;
 
+/// A record is read whole for each request. This is enough for about 10,000 images.
+const RECORD_BYTES_MAX: usize = 16 << 20;
+/// Manifests that are being received, each of which is in memory.
+const MANIFESTS_MAX: usize = 64;
+
 /// What a repository has.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Record {
     format: u32,
     /// When each was pushed, in seconds since 1970.
-    blobs: BTreeMap<Digest, i64>,
+    pub(crate) blobs: BTreeMap<Digest, i64>,
     pub(crate) manifests: BTreeMap<Digest, Manifest>,
     pub(crate) tags: BTreeMap<String, Digest>,
 }
@@ -48,7 +55,12 @@ pub struct Registry {
     pub(crate) root: PathBuf,
     pub(crate) clock: Arc<dyn Clock>,
     /// When the last sweep began, in seconds since 1970.
-    swept: AtomicI64,
+    pub(crate) swept: AtomicI64,
+    /// Held while a request has a record in memory.
+    reading: Mutex<()>,
+    pub(crate) manifests: Shares,
+    /// Writes the [moved tags](crate::moved_tags).
+    pub(crate) cluster: OnceLock<kube::Client>,
 }
 
 impl std::fmt::Debug for Registry {
@@ -72,18 +84,31 @@ impl Registry {
         for directory in [BLOBS, REPOSITORIES, UPLOADS] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(root.join(directory))?;
         }
-        Ok(Arc::new(Self { root: root.to_owned(), clock, swept: AtomicI64::new(0) }))
+        let (swept, manifests) = (AtomicI64::new(0), Shares::new(MANIFESTS_MAX));
+        Ok(Arc::new(Self {
+            root: root.to_owned(),
+            clock,
+            swept,
+            reading: Mutex::default(),
+            manifests,
+            cluster: OnceLock::new(),
+        }))
+    }
+
+    /// From now on, a push that moves a tag succeeds only once the cluster has recorded that.
+    pub fn record_moved_tags(&self, client: kube::Client) {
+        self.cluster.get_or_init(|| client);
     }
 
     pub(crate) fn now(&self) -> i64 {
         self.clock.now().as_second()
     }
 
-    fn blob_path(&self, digest: &Digest) -> PathBuf {
+    pub(crate) fn blob_path(&self, digest: &Digest) -> PathBuf {
         self.root.join(BLOBS).join(digest.file_name())
     }
 
-    fn record_path(&self, repository: &Repository) -> PathBuf {
+    pub(crate) fn record_path(&self, repository: &Repository) -> PathBuf {
         self.root.join(REPOSITORIES).join(repository.file_name())
     }
 
@@ -105,13 +130,25 @@ impl Registry {
         }
     }
 
-    fn save(&self, repository: &Repository, mut record: Record) -> io::Result<()> {
-        record.format = FORMAT;
-        isopod_atomic_file::write(
-            &self.record_path(repository),
-            serde_json::to_vec(&record)?,
-            Options::PRIVATE,
-        )
+    /// Takes what a request needs from a record, so that concurrent requests do not each hold one.
+    pub(crate) fn read<T>(
+        &self,
+        repository: &Repository,
+        take: impl FnOnce(Record) -> T,
+    ) -> io::Result<Option<T>> {
+        let _reading = self.reading.lock();
+        Ok(self.record(repository)?.map(take))
+    }
+
+    pub(crate) fn save(&self, repository: &Repository, record: Record) -> Result<(), Error> {
+        let (path, json) = (self.record_path(repository), Record { format: FORMAT, ..record });
+        let json = serde_json::to_vec(&json).map_err(io::Error::from)?;
+        // One that an earlier release let grow can still shrink.
+        if json.len() > RECORD_BYTES_MAX && path.metadata().map_or(true, |old| old.len() < json.len() as u64)
+        {
+            return Err(Error::NoRoom("the repository has too many manifests"));
+        }
+        Ok(isopod_atomic_file::write(&path, json, Options::PRIVATE)?)
     }
 
     fn change(
@@ -122,7 +159,7 @@ impl Registry {
         let _lock = lock(&self.root)?;
         let mut record = self.record(repository)?.unwrap_or_default();
         change(&mut record)?;
-        Ok(self.save(repository, record)?)
+        self.save(repository, record)
     }
 
     pub(crate) fn repositories(&self) -> io::Result<Vec<Repository>> {
@@ -132,8 +169,10 @@ impl Registry {
     }
 
     pub(crate) fn blob(&self, repository: &Repository, digest: &Digest) -> Result<File, Error> {
-        let record = self.record(repository)?.filter(|record| record.blobs.contains_key(digest));
-        match record.map(|_| File::open(self.blob_path(digest))).ok_or(Error::BlobUnknown)? {
+        if self.read(repository, |record| record.blobs.contains_key(digest))? != Some(true) {
+            return Err(Error::BlobUnknown);
+        }
+        match File::open(self.blob_path(digest)) {
             // The client pushes it again.
             Err(error) if error.kind() == ErrorKind::NotFound => Err(Error::BlobUnknown),
             opened => Ok(opened?),
@@ -181,13 +220,15 @@ impl Registry {
         repository: &Repository,
         reference: &Reference,
     ) -> Result<(Digest, String, Vec<u8>), Error> {
-        let Record { mut manifests, tags, .. } = self.record(repository)?.unwrap_or_default();
-        let digest = match reference {
-            Reference::Tag(tag) => tags.get(tag).ok_or(Error::ManifestUnknown)?,
-            Reference::Digest(digest) => digest,
+        let find = |Record { mut manifests, mut tags, .. }| {
+            manifests.remove_entry(&match reference {
+                Reference::Tag(tag) => tags.remove(tag)?,
+                Reference::Digest(digest) => digest.clone(),
+            })
         };
-        let manifest = manifests.remove(digest).ok_or(Error::ManifestUnknown)?;
-        Ok((digest.clone(), manifest.descriptor.media_type, fs::read(self.blob_path(digest))?))
+        let (digest, manifest) = self.read(repository, find)?.flatten().ok_or(Error::ManifestUnknown)?;
+        let bytes = fs::read(self.blob_path(&digest))?;
+        Ok((digest, manifest.descriptor.media_type, bytes))
     }
 
     /// Returns the manifest's digest, and that of its subject.
@@ -224,58 +265,30 @@ impl Registry {
         Ok((digest, subject))
     }
 
-    /// Removes a tag, or a manifest with its tags.
+    /// Removes a tag, or a manifest with its tags and with the manifests that nothing else leads to.
     pub(crate) fn remove_manifest(
         &self,
         repository: &Repository,
         reference: &Reference,
     ) -> Result<(), Error> {
         self.change(repository, |record| {
-            let removed = match reference {
-                Reference::Tag(tag) => record.tags.remove(tag).map(drop),
-                Reference::Digest(digest) => {
-                    record.tags.retain(|_, tagged| tagged != digest);
-                    record.manifests.remove(digest).map(drop)
+            let digest = match reference {
+                Reference::Tag(tag) => {
+                    return record.tags.remove(tag).map(drop).ok_or(Error::ManifestUnknown);
                 }
+                Reference::Digest(digest) if record.manifests.contains_key(digest) => digest,
+                Reference::Digest(_) => return Err(Error::ManifestUnknown),
             };
-            removed.ok_or(Error::ManifestUnknown)
+            record.tags.retain(|_, tagged| tagged != digest);
+            let links = self.links(record)?;
+            let doomed = links.closure([digest]);
+            let others = record.manifests.keys().filter(|other| !doomed.contains(*other));
+            let mut kept: BTreeSet<Digest> = links.closure(others.chain(record.tags.values()));
+            kept.remove(digest);
+            record.manifests.retain(|digest, _| kept.contains(digest));
+            Ok(())
         })?;
         self.sweep();
-        Ok(())
-    }
-
-    /// Removes the blobs that no manifest needs, unless they are new, and abandoned uploads.
-    fn sweep(&self) {
-        self.swept.store(self.now(), Ordering::Relaxed);
-        if let Err(error) = self.remove_unused_blobs().and_then(|()| self.expire_uploads().map(drop)) {
-            tracing::warn!(%error, "failed to remove the registry's unused blobs");
-        }
-    }
-
-    /// A record that cannot be read ends this before any blob is removed.
-    fn remove_unused_blobs(&self) -> io::Result<()> {
-        let (_lock, now, mut kept) = (lock(&self.root)?, self.now(), BTreeSet::new());
-        for repository in self.repositories()? {
-            let mut record = self.record(&repository)?.unwrap_or_default();
-            let used: BTreeSet<&Digest> =
-                record.manifests.values().flat_map(|manifest| &manifest.blobs).collect();
-            let before = record.blobs.len();
-            record.blobs.retain(|digest, pushed| used.contains(digest) || now - *pushed < GRACE_SECONDS);
-            kept.extend(
-                record.blobs.keys().chain(record.manifests.keys()).map(|digest| self.blob_path(digest)),
-            );
-            if record.blobs.is_empty() && record.manifests.is_empty() {
-                fs::remove_file(self.record_path(&repository))?;
-            } else if record.blobs.len() < before {
-                self.save(&repository, record)?;
-            }
-        }
-        for entry in fs::read_dir(self.root.join(BLOBS))? {
-            let path = entry?.path();
-            if !kept.contains(&path) {
-                fs::remove_file(path)?;
-            }
-        }
         Ok(())
     }
 }

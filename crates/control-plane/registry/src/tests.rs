@@ -10,8 +10,8 @@ use isopod_http_connection::mounted::{Handler, full};
 use serde_json::json;
 
 use crate::access::Caller;
-use crate::names::Digest;
-use crate::{NODE_PREFIX, Registry, api, link_files};
+use crate::names::{Digest, Repository};
+use crate::{Kind, NODE_PREFIX, Registry, Retention, Target, api, link_files};
 
 struct Client {
     registry: Arc<Registry>,
@@ -65,14 +65,42 @@ impl Client {
         digest(&manifest)
     }
 
+    /// Pushes a manifest under a tag, or else under its digest.
+    async fn put(&self, tag: Option<&str>, manifest: &str) -> Digest {
+        let reference = tag.map_or(digest(manifest).to_string(), str::to_owned);
+        let reply = self.send(&format!("PUT /v2/app/manifests/{reference}"), manifest).await;
+        assert_eq!(reply.status, 201, "{}", reply.body);
+        digest(manifest)
+    }
+
+    /// Pushes one platform of an index.
+    async fn push_untagged(&self, layer: &str) -> Digest {
+        self.push("app", &digest(&manifest(layer)).to_string(), layer).await
+    }
+
+    async fn has(&self, kind: &str, digest: &Digest) -> bool {
+        self.send(&format!("GET /v2/app/{kind}/{digest}"), "").await.status == 200
+    }
+
     fn blobs(&self) -> usize {
         std::fs::read_dir(self.root.path().join("blobs")).unwrap().count()
     }
 }
 
 fn manifest(layer: &str) -> String {
-    json!({"config": {"digest": digest("{}")}, "layers": [{"digest": digest(layer)}]}).to_string()
+    let config = json!({"mediaType": "application/vnd.oci.image.config.v1+json", "digest": digest("{}")});
+    json!({"config": config, "layers": [{"digest": digest(layer)}]}).to_string()
 }
+
+fn index(entries: &[&Digest]) -> String {
+    json!({"manifests": Vec::from_iter(entries.iter().map(|digest| json!({"digest": digest})))}).to_string()
+}
+
+fn referrer(subject: &Digest, note: &str) -> String {
+    json!({"manifests": [], "subject": {"digest": subject}, "annotations": {"note": note}}).to_string()
+}
+
+const DAY: Duration = Duration::from_secs(86_400);
 
 #[tokio::test]
 async fn chunked_upload_needs_its_repository_order_and_digest() {
@@ -193,4 +221,146 @@ fn loopback_refuses_the_requests_of_web_pages() {
     assert!(is_admitted(&[("host", "localhost:5000")]) && is_admitted(&[("host", "[::1]")]));
     assert!(!is_admitted(&[("host", "rebound.example:5000")]));
     assert!(!is_admitted(&[("host", "localhost:5000"), ("origin", "https://page.example")]));
+    for (site, want) in [("cross-site", false), ("same-site", false), ("same-origin", false), ("none", true)]
+    {
+        assert_eq!(is_admitted(&[("host", "localhost:5000"), ("sec-fetch-site", site)]), want, "{site}");
+    }
+}
+
+#[tokio::test]
+async fn deleted_index_frees_the_platforms_and_referrers_that_nothing_else_has() {
+    let client = Client::new();
+    let (own, shared) = (client.push_untagged("own").await, client.push_untagged("shared").await);
+    let (tagged, loose) = (client.push("app", "arm", "tagged").await, client.push_untagged("loose").await);
+    let first = client.put(Some("1"), &index(&[&own, &shared, &tagged])).await;
+    client.put(Some("2"), &index(&[&shared])).await;
+    let signature = client.put(None, &referrer(&first, "signed")).await;
+    client.clock.advance(DAY);
+    assert_eq!(client.send(&format!("DELETE /v2/app/manifests/{first}"), "").await.status, 202);
+    for (manifest, stays) in
+        [(first, false), (own, false), (signature, false), (shared, true), (tagged, true), (loose, true)]
+    {
+        assert_eq!(client.has("manifests", &manifest).await, stays, "{manifest}");
+    }
+    assert!(!client.registry.blob_path(&digest("own")).exists());
+    assert!(client.has("blobs", &digest("shared")).await);
+}
+
+#[tokio::test]
+async fn blobs_that_an_index_lists_outlast_a_sweep() {
+    let client = Client::new();
+    client.send(&format!("POST /v2/app/blobs/uploads/?digest={}", digest("cache")), "cache").await;
+    client.put(Some("cache"), &index(&[&digest("cache")])).await;
+    client.clock.advance(DAY);
+    client.registry.sweep();
+    assert!(client.has("blobs", &digest("cache")).await);
+}
+
+#[tokio::test]
+async fn referrers_are_limited_in_size_and_listed_in_pages() {
+    let (client, subject) = (Client::new(), digest("subject"));
+    let refused = client.send("PUT /v2/app/manifests/1", &referrer(&subject, &"x".repeat(64 << 10))).await;
+    assert!(refused.status == 400 && refused.body.contains("64 KiB"), "{}", refused.body);
+    for number in 0..40 {
+        client.put(None, &referrer(&subject, &format!("{number:60000}"))).await;
+    }
+    let (mut next, mut counts) = (Some(format!("/v2/app/referrers/{subject}")), Vec::new());
+    while let Some(path) = next {
+        let page = client.send(&format!("GET {path}"), "").await;
+        counts.push(page.body.matches("\"note\"").count());
+        next = page
+            .headers
+            .get("link")
+            .map(|link| link.to_str().unwrap()[1..].split('>').next().unwrap().to_owned());
+    }
+    assert_eq!(counts, [35, 5]);
+}
+
+#[tokio::test]
+async fn record_that_is_too_large_only_shrinks() {
+    let (client, app) = (Client::new(), Repository::parse("app").unwrap());
+    let first = client.put(None, &referrer(&digest("subject"), "LARGE")).await;
+    let path = client.registry.record_path(&app);
+    std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace("LARGE", &"x".repeat(16 << 20)))
+        .unwrap();
+    let refused = client.send("PUT /v2/app/manifests/1", &index(&[])).await;
+    assert!(refused.status == 403 && refused.body.contains("too many manifests"), "{}", refused.body);
+    assert_eq!(client.send(&format!("DELETE /v2/app/manifests/{first}"), "").await.status, 202);
+    client.put(Some("1"), &index(&[])).await;
+}
+
+#[tokio::test]
+async fn prune_keeps_what_is_named_new_or_no_image() {
+    let client = Client::new();
+    let (by_digest, moved) =
+        (client.push("app", "dev", "running").await, client.push("app", "dev", "moved").await);
+    let named = client.push("app", "dev", "named").await;
+    let unused = client.push("app", "old", "unused").await;
+    let platform = client.push_untagged("platform").await;
+    let multi = client.put(Some("multi"), &index(&[&platform])).await;
+    let chart =
+        json!({"config": {"mediaType": "application/vnd.cncf.helm.config.v1+json", "digest": digest("{}")}});
+    let chart = client.put(Some("chart"), &chart.to_string()).await;
+    let signature = |of: &Digest| of.file_name() + ".sig";
+    let kept_signature = client.push("app", &signature(&named), "signs named").await;
+    let lost_signature = client.push("app", &signature(&unused), "signs unused").await;
+    client.push("other", "dev", "moved").await;
+
+    let targets = [
+        ("app", "dev".to_owned()),
+        ("app", by_digest.to_string()),
+        ("app", platform.to_string()),
+        ("other", "dev".to_owned()),
+    ];
+    let used =
+        targets.map(|(repository, reference)| Target { repository: repository.into(), reference }).into();
+    let retention = Retention { used, age_seconds: 3600, last: 0 };
+    let kinds = client
+        .registry
+        .entries(&retention.used)
+        .unwrap()
+        .into_iter()
+        .filter(|entry| entry.kind == Kind::Artifact);
+    assert_eq!(Vec::from_iter(kinds.map(|entry| entry.tags)), [["chart"]]);
+    assert_eq!(client.registry.prune(&retention, false).unwrap().entries, []);
+    client.clock.advance(DAY);
+    let tags_kept = client.registry.prune(&Retention { last: 3, ..retention.clone() }, true).unwrap();
+    assert_eq!(Vec::from_iter(tags_kept.entries.into_iter().map(|entry| entry.digest)), [moved.to_string()]);
+
+    let (planned, before) =
+        (client.registry.prune(&retention, true).unwrap(), crate::usage(client.root.path()).unwrap());
+    assert_eq!(client.registry.prune(&retention, false).unwrap().entries, planned.entries);
+    assert_eq!(before.bytes - crate::usage(client.root.path()).unwrap().bytes, planned.bytes);
+    for manifest in [by_digest, named, multi, platform, chart, kept_signature] {
+        assert!(client.has("manifests", &manifest).await, "{manifest}");
+    }
+    for manifest in [moved, unused, lost_signature] {
+        assert!(!client.has("manifests", &manifest).await, "{manifest}");
+    }
+    assert!(!client.registry.blob_path(&digest("unused")).exists());
+    assert_eq!(client.send(&format!("GET /v2/other/blobs/{}", digest("moved")), "").await.body, "moved");
+}
+
+#[tokio::test]
+async fn namespace_leaves_uploads_and_disk_space_for_the_others() {
+    let client = Client::new();
+    let [busy, other] = ["busy/app", "other/app"].map(|name| Repository::parse(name).unwrap());
+    client.push("busy/base", "1", "layer").await;
+    let held = ["{}", "layer", &manifest("layer")].concat().len() as u64;
+    assert_eq!([&busy, &other].map(|name| client.registry.held_by(name).unwrap()), [held, 0]);
+
+    let available = crate::usage(client.root.path()).unwrap().available_bytes;
+    let refusal = |held, more| client.registry.require_room(held, more).err().map(|error| error.to_string());
+    assert_eq!([refusal(None, available / 4 * 3), refusal(Some(0), available / 4)], [None, None]);
+    assert!(refusal(Some(available / 2), available / 2).unwrap().contains("its share"));
+    assert!(refusal(None, available * 2).unwrap().contains("no room"));
+
+    client.registry.begin_upload(&busy).unwrap();
+    let first = client.registry.uploads_of(&busy).unwrap().remove(0);
+    (1..2048).for_each(|number| std::fs::write(format!("{}{number}", first.display()), "").unwrap());
+    assert!(client.registry.begin_upload(&busy).is_err() && client.registry.begin_upload(&other).is_ok());
+
+    let _receiving = Vec::from_iter(std::iter::from_fn(|| client.registry.manifests.take("busy")));
+    assert_eq!(client.send("PUT /v2/busy/app/manifests/1", &index(&[])).await.status, 429);
+    assert_eq!(client.send("PUT /v2/other/app/manifests/1", &index(&[])).await.status, 201);
 }

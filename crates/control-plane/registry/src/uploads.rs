@@ -20,8 +20,11 @@ use crate::store::{GRACE_SECONDS, Registry, UPLOADS};
 
 /// The largest layer that the runtime unpacks.
 const BLOB_BYTES_MAX: u64 = 128 << 30;
-/// Clients leave one behind for each failed mount, and for each push that is interrupted.
+/// Clients leave one behind for each failed mount, and for each push that is interrupted. A namespace may have as many
+/// as remain free.
 const UPLOADS_MAX: usize = 4096;
+/// The free space is checked again after this many bytes.
+const CHECK_BYTES: u64 = 1 << 20;
 /// How long a client may send nothing.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
@@ -34,15 +37,27 @@ pub(crate) struct Upload {
     file: File,
 }
 
+/// How the names of a namespace's uploads begin.
+fn prefix(repository: &Repository) -> io::Result<String> {
+    Ok(Digest::of(repository.namespace().as_bytes(), None)?.file_name() + ".")
+}
+
 impl Registry {
     /// An upload continues only in the repository for which it was authorized.
     fn upload_path(&self, repository: &Repository, id: Uuid) -> io::Result<PathBuf> {
         let name = Digest::of(format!("{repository} {id}").as_bytes(), None)?;
-        Ok(self.root.join(UPLOADS).join(name.file_name()))
+        Ok(self.root.join(UPLOADS).join(prefix(repository)? + &name.file_name()))
+    }
+
+    /// The files of the uploads in the namespace of a repository.
+    pub(crate) fn uploads_of(&self, repository: &Repository) -> io::Result<Vec<PathBuf>> {
+        let (prefix, files) = (prefix(repository)?, fs::read_dir(self.root.join(UPLOADS))?.flatten());
+        let own = files.filter(|file| file.file_name().as_encoded_bytes().starts_with(prefix.as_bytes()));
+        Ok(own.map(|file| file.path()).collect())
     }
 
     pub(crate) fn begin_upload(&self, repository: &Repository) -> Result<Upload, Error> {
-        if self.expire_uploads()? >= UPLOADS_MAX {
+        if self.expire_uploads()? + self.uploads_of(repository)?.len() >= UPLOADS_MAX {
             return Err(Error::TooManyUploads);
         }
         let id = Uuid::new_v4();
@@ -100,7 +115,18 @@ impl Upload {
     }
 
     /// Appends a request's body. What has arrived of one that is cut off stays, for the client to continue.
-    pub(crate) async fn append(&mut self, mut body: Body) -> Result<(), Error> {
+    ///
+    /// `held` is what the namespace has stored, if it gets only a share of the disk.
+    pub(crate) async fn append(
+        &mut self,
+        mut body: Body,
+        registry: &Registry,
+        held: Option<u64>,
+    ) -> Result<(), Error> {
+        let (begun, mut checked) = (self.length, self.length);
+        let require_room = |length: u64, more: u64| {
+            isopod_blocking::run(|| registry.require_room(held.map(|held| held + length - begun), more))
+        };
         let mut file = tokio::fs::File::from_std(self.file.try_clone()?);
         let appended = async {
             let is_too_large = |length: u64, more: u64| length.saturating_add(more) > BLOB_BYTES_MAX;
@@ -109,12 +135,19 @@ impl Upload {
             if is_too_large(self.length, announced) {
                 return Err(Error::TooLarge(BLOB_BYTES_MAX));
             }
+            if announced > 0 {
+                require_room(self.length, announced)?;
+            }
             while let Some(frame) =
                 tokio::time::timeout(SILENCE_MAX, body.frame()).await.map_err(|_| cut())?
             {
                 let data = frame.map_err(|_| cut())?.into_data().unwrap_or_default();
                 if is_too_large(self.length, data.len() as u64) {
                     return Err(Error::TooLarge(BLOB_BYTES_MAX));
+                }
+                if self.length >= checked {
+                    require_room(self.length, data.len() as u64)?;
+                    checked = self.length + CHECK_BYTES;
                 }
                 file.write_all(&data).await?;
                 self.length += data.len() as u64;
@@ -124,8 +157,14 @@ impl Upload {
         let appended = appended.await;
         let appended = file.flush().await.map_err(Error::from).and(appended);
         // A full disk gets its space back.
-        if matches!(appended, Err(Error::Storage(_) | Error::TooLarge(_))) {
-            self.discard();
+        if matches!(appended, Err(Error::Storage(_) | Error::TooLarge(_) | Error::NoRoom(_))) {
+            isopod_blocking::run(|| self.discard());
+        }
+        // Clients read the response only after they have sent the body, and would see a reset instead.
+        if matches!(appended, Err(Error::NoRoom(_))) {
+            let _ =
+                tokio::time::timeout(SILENCE_MAX, async { while let Some(Ok(_)) = body.frame().await {} })
+                    .await;
         }
         appended
     }

@@ -1,8 +1,8 @@
 //! The built-in registry, with skopeo as its client.
 
-use crate::{agents, cluster_with, sandbox};
+use crate::{agents, binary, cluster_with, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Cluster, Host, busybox, run, run_ok, until};
+use isopod_testkit::{Cluster, ClusterOptions, Host, busybox, run, run_ok, until};
 use serde_json::json;
 use std::process::Command;
 use std::time::Duration;
@@ -64,6 +64,39 @@ fn pushed_image_runs_on_every_node_and_comes_back_from_a_backup() -> Result<()> 
     let from_outside =
         run(cluster.lan.host()?.command("curl").arg(format!("http://{}:5000/v2/", host.address)), None)?;
     assert_eq!(from_outside.code, Some(7), "{from_outside:?}");
+    // The build whose tag has moved goes, and the one that a Deployment without pods names stays.
+    cluster.kubectl(&["create", "deployment", "asleep", "--replicas=0", "--image", image])?;
+    let prune = cluster.isopod(&["registry"], &["prune", "--keep-within=0s", "--keep-last=0"])?;
+    ensure!(prune.contains("<none>") && prune.contains("1 removed"), "{prune}");
+    let list = cluster.isopod(&["registry"], &["list"])?;
+    ensure!(list.lines().count() == 2 && list.contains("team/app") && list.ends_with("yes\n"), "{list}");
+    let status = cluster.isopod(&["status"], &["--timeout-seconds=20"])?;
+    ensure!(status.contains("\nregistry "), "{status}");
+
+    // While the registry cannot serve it, a node gets the image from another.
+    let record = cluster.data_dir().join("registry/repositories/team+app.json");
+    let intact = std::fs::read(&record)?;
+    until("the server's node has no copy", MINUTE, || cluster.isopod(&["image"], &["rm", image]))?;
+    std::fs::write(&record, "damaged")?;
+    assert_eq!(version_on(&cluster, "node-1", image)?, "second");
+    std::fs::write(&record, intact)?;
+    // But not a build that a push has replaced.
+    let push = |version| -> Result<String> {
+        let copy = format!("copy --dest-tls-verify=false {} docker://{image}", archive(&cluster, version)?);
+        run_ok(&mut skopeo(&cluster, &host, &copy))
+    };
+    push("third")?;
+    let intact = std::fs::read(&record)?;
+    std::fs::write(&record, "damaged")?;
+    cluster.kubectl(&["run", "stale", "--image-pull-policy=Always", "--image", image])?;
+    until("the pull fails", MINUTE, || {
+        let events = cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=stale"])?;
+        ensure!(events.contains("only an older build"), "{events}");
+        Ok(())
+    })?;
+    cluster.kubectl(&["delete", "pod", "stale", "--now"])?;
+    std::fs::write(&record, intact)?;
+    push("second")?;
     drop(agent);
 
     let directory = cluster.directory.path().to_owned();
@@ -158,5 +191,33 @@ fn registry_beyond_loopback_needs_tls_and_a_token_that_rbac_allows() -> Result<(
     ])?;
     ensure!(as_pod.err.contains("Forbidden"), "{as_pod:?}");
     assert_eq!(version_on(&cluster, "node-1", &format!("{address}/team/app:1"))?, "first");
+    Ok(())
+}
+
+#[test]
+fn push_that_would_fill_the_disk_is_refused_and_leaves_the_store_its_space() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions { flags: vec!["--registry".into()] })?;
+    std::fs::create_dir_all(cluster.data_dir())?;
+    run_ok(
+        Command::new("mount")
+            .args(["-n", "-t", "tmpfs", "-o", "size=512m,mode=700", "none"])
+            .arg(cluster.data_dir()),
+    )?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    let upload = format!("http://localhost:5000/v2/large/blobs/uploads/?digest=sha256:{}", "0".repeat(64));
+    let script = format!("head -c 400M /dev/zero | curl -sS -X POST -T - '{upload}'");
+    let refusal =
+        until("the registry answers", MINUTE, || run_ok(cluster.host.command("sh").args(["-c", &script])))?;
+    ensure!(refusal.contains("no room") && refusal.contains("isopod registry prune"), "{refusal}");
+    assert_eq!(std::fs::read_dir(cluster.data_dir().join("registry/uploads"))?.count(), 0);
+    let (host, source) = (cluster.host.clone(), archive(&cluster, "small")?);
+    run_ok(&mut skopeo(
+        &cluster,
+        &host,
+        &format!("copy --dest-tls-verify=false {source} docker://localhost:5000/app:1"),
+    ))?;
+    assert_eq!(version_on(&cluster, "node-1", "localhost:5000/app:1")?, "small");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! `isopod backup` and `isopod volume`, and what a server does for them.
+//! `isopod backup`, `isopod volume` and `isopod registry`, and what a server does for them.
 //!
 //! A command owns the repository and its passphrase; nodes only send and receive files, through the API server. The
 //! commands block, because `isopod-repository` does, and wait for each of their requests.
@@ -13,6 +13,7 @@ mod cluster;
 mod objects;
 mod placement;
 mod progress;
+pub mod registry;
 mod sanitize;
 pub mod volume;
 mod workloads;

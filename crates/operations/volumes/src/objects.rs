@@ -89,14 +89,19 @@ pub(crate) fn write(api: &kube::Client, namespace: Option<&str>, path: &Path) ->
 }
 
 /// Whether another server has this API, and its objects.
-fn is_aggregated(api: &kube::Client, api_version: &str) -> Result<bool> {
+pub(crate) fn is_aggregated(api: &kube::Client, api_version: &str) -> Result<bool> {
     let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
     let service = get(api, &format!("/apis/apiregistration.k8s.io/v1/apiservices/{version}.{group}"))?;
     Ok(service.is_some_and(|service| service["spec"]["service"].is_object()))
 }
 
-/// The namespaced resources that can be restored, each in its preferred version.
+/// The namespaced resources that can be restored.
 fn resources(api: &kube::Client) -> Result<Vec<(String, APIResource)>> {
+    Ok(stored_resources(api)?.into_iter().filter(|(_, resource)| resource.namespaced).collect())
+}
+
+/// The resources that can be created and listed, except events, each in its preferred version.
+pub(crate) fn stored_resources(api: &kube::Client) -> Result<Vec<(String, APIResource)>> {
     let mut versions = vec!["v1".to_owned()];
     for group in wait(api.list_api_groups()).context("failed to list the API groups")?.groups {
         versions.extend(
@@ -122,11 +127,7 @@ fn resources(api: &kube::Client) -> Result<Vec<(String, APIResource)>> {
             let has_verbs =
                 ["list", "create"].iter().all(|verb| resource.verbs.iter().any(|has| has == verb));
             let is_event = resource.name == "events" && ["", "events.k8s.io"].contains(&group.as_str());
-            if resource.namespaced
-                && has_verbs
-                && !is_event
-                && seen.insert((group.clone(), resource.name.clone()))
-            {
+            if has_verbs && !is_event && seen.insert((group.clone(), resource.name.clone())) {
                 found.push((version.clone(), resource));
             }
         }

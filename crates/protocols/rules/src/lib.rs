@@ -26,6 +26,7 @@ pub mod resource_names;
 pub mod resources;
 pub mod taints;
 pub mod traffic;
+pub mod turns;
 pub mod volumes;
 
 use isopod_api::Value;

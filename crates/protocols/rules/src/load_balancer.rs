@@ -7,6 +7,8 @@ use k8s_openapi::api::core::v1::{Node, Service};
 
 /// The label that excludes a node from external load balancers.
 pub const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// MetalLB's annotation for fixed addresses, in its current and its earlier spelling.
+pub const FIXED_ADDRESSES: [&str; 2] = ["metallb.io/loadBalancerIPs", "metallb.universe.tf/loadBalancerIPs"];
 /// Taint of a node that is about to be removed.
 const TO_BE_DELETED: &str = "ToBeDeletedByClusterAutoscaler";
 

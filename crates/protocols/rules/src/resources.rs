@@ -65,8 +65,12 @@ pub fn limits<S: SpecView>(spec: &S) -> ResourceList<'_> {
     total(spec, Kind::Limits, &Options::default())
 }
 
-/// A pod's requests or limits.
-pub fn total<'a, S: SpecView>(spec: &'a S, kind: Kind, options: &Options<'a, S::Status>) -> ResourceList<'a> {
+/// A pod's requests or limits, without the overhead of its RuntimeClass.
+pub fn without_overhead<'a, S: SpecView>(
+    spec: &'a S,
+    kind: Kind,
+    options: &Options<'a, S::Status>,
+) -> ResourceList<'a> {
     let mut sum = of_containers(spec, kind, options);
     if let Some(declared) = spec.pod_level(kind) {
         let status = options.status.filter(|_| options.pod_level_resize);
@@ -76,6 +80,12 @@ pub fn total<'a, S: SpecView>(spec: &'a S, kind: Kind, options: &Options<'a, S::
             sum.set(name, amounts.get(name).unwrap_or_default());
         }
     }
+    sum
+}
+
+/// A pod's requests or limits.
+pub fn total<'a, S: SpecView>(spec: &'a S, kind: Kind, options: &Options<'a, S::Status>) -> ResourceList<'a> {
+    let mut sum = without_overhead(spec, kind, options);
     for (name, overhead) in spec.overhead().into_iter().flat_map(|list| list.quantities()) {
         let amount = sum.get(name).unwrap_or_default();
         // Overhead does not create a limit where there is none.

@@ -12,6 +12,13 @@ use isopod_api::keys::{ACTIVATION, SERVICE_TRAFFIC};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
+use crate::turns::{by_turns, namespace_of};
+
+/// The condition of an HPA that has scaled its workload to zero, and will scale it up again.
+pub const SCALED_TO_ZERO: &str = "ScaledToZero";
+/// The reason with which the API server makes that condition false, when a user scales a sleeping workload to zero.
+pub const STOPPED_BY_USER: &str = "StoppedByUser";
+
 /// Half of what all annotations of a Node may take.
 const REPORT_BYTES_MAX: usize = 128 * 1024;
 
@@ -98,10 +105,12 @@ impl Report {
 }
 
 impl fmt::Display for Report {
-    /// Omits the Services that do not fit.
+    /// Omits the Services that do not fit, which are those of the namespaces with the most.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = 0;
-        for (service, Usage { connections, milli_requests }) in &self.0 {
+        for (service, Usage { connections, milli_requests }) in
+            by_turns(&self.0, |(key, _)| namespace_of(key))
+        {
             let entry =
                 format!("{}{service}={connections}:{milli_requests}", if bytes == 0 { "" } else { "," });
             bytes += entry.len();
@@ -127,7 +136,9 @@ mod tests {
     #[test]
     fn report_of_many_services_fits_an_annotation() {
         let usage = Usage { connections: 1, milli_requests: 0 };
-        let text = Report((0..20_000).map(|number| (format!("ns/s{number}"), usage)).collect()).to_string();
+        let services = (0..20_000).map(|number| format!("ns/s{number}")).chain(["other/web".to_owned()]);
+        let text = Report(services.map(|service| (service, usage)).collect()).to_string();
+        assert!(text.contains(",other/web=1:0,"), "one namespace hides the traffic of another");
         assert!((REPORT_BYTES_MAX - 20..=REPORT_BYTES_MAX).contains(&text.len()));
         assert!(text.ends_with("=1:0"));
     }

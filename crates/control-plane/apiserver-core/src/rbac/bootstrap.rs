@@ -304,6 +304,7 @@ fn role_bindings() -> Vec<Value> {
             "isopod:node-settings",
             vec![group("system:nodes"), group(JOINING_NODES)],
         ),
+        system("isopod:address-pool", "isopod:address-pool", vec![account("service-controller")]),
         system("isopod:upgrade", "isopod:upgrade", vec![group("system:nodes")]),
         // It publishes itself as the Service `kube-dns`.
         system("isopod:cluster-dns", "isopod:cluster-dns", vec![user("system:kube-dns")]),

@@ -27,12 +27,8 @@ pub(super) struct ReleaseChanges {
     pub(super) has_shared_volumes: bool,
 }
 
-/// Changes the record in a Secret or a ConfigMap.
-pub(super) fn copy_release(
-    holder: &mut Value,
-    is_secret: bool,
-    isolation: &Isolation<'_>,
-) -> Result<ReleaseChanges> {
+/// The record in a Secret or a ConfigMap.
+pub(crate) fn release(holder: &Value, is_secret: bool) -> Result<Value> {
     let mut bytes = STANDARD.decode(text(&holder["data"]["release"]))?;
     if is_secret {
         bytes = STANDARD.decode(bytes)?;
@@ -41,8 +37,16 @@ pub(super) fn copy_release(
         let compressed = std::mem::take(&mut bytes);
         GzDecoder::new(&compressed[..]).take(RELEASE_BYTES_MAX).read_to_end(&mut bytes)?;
     }
-    let (mut release, mut changes) =
-        (Value::Object(serde_json::from_slice(&bytes)?), ReleaseChanges::default());
+    Ok(Value::Object(serde_json::from_slice(&bytes)?))
+}
+
+/// Changes the record in a Secret or a ConfigMap.
+pub(super) fn copy_release(
+    holder: &mut Value,
+    is_secret: bool,
+    isolation: &Isolation<'_>,
+) -> Result<ReleaseChanges> {
+    let (mut release, mut changes) = (release(holder, is_secret)?, ReleaseChanges::default());
     release["namespace"] = isolation.new.into();
     release["manifest"] = copy_manifest(text(&release["manifest"]), isolation, &mut changes)?.into();
     let mut hooks = Vec::new();

@@ -7,7 +7,7 @@ mod contents;
 mod copy;
 mod create;
 pub mod first_start;
-mod helm;
+pub(crate) mod helm;
 mod location;
 mod machine;
 mod maintain;

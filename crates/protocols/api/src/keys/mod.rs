@@ -61,6 +61,9 @@ keys! {
     /// The directory URL of the CA that issued the Secret's certificate.
     ACME_DIRECTORY: &str = "isopod.io/acme-directory",
         Annotation on "Secret" by "the ingress controller";
+    /// A new value, such as the time, repeats a failed order for the object's certificates at once.
+    ACME_RETRY: &str = "isopod.io/acme-retry",
+        Annotation on "Ingress, Gateway, ListenerSet" by "you";
     /// What nodes do with the traffic of the slice's Service, on which an autoscaler scales: `Counted`, `Awake` (they also
     /// hold connections while no pod is ready) or `Asleep` (they hold all new connections).
     ACTIVATION: &str = "isopod.io/activation",
