@@ -4,7 +4,7 @@
 
 use crate::config::Config;
 use crate::control_plane::ControlPlane;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use futures::future::BoxFuture;
 use isopod_api::identity::GROUP_NODES;
 use isopod_client::node_certificate::CLIENT_FILE;
@@ -12,9 +12,9 @@ use isopod_client::{Api, Clock, SystemClock};
 use isopod_cri::Reference;
 use isopod_membership::{ImageSettings, Joined, NodeSettings};
 use isopod_pki::{Identity, Leaf, Pki};
-use isopod_registry::{Address, NODE_PREFIX};
+use isopod_registry::{Address, NODE_PREFIX, has_tag_moved};
 use isopod_rules::node::{is_fake, is_ready};
-use isopod_runtime::images::{Cluster, Endpoint, Peer, Peers, Source};
+use isopod_runtime::images::{Cluster, Endpoint, Peer, Peers, Sharing, Source};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt;
 use kube::api::ListParams;
@@ -101,33 +101,71 @@ impl ClusterImages {
     async fn find(&self, image: &Reference) -> Result<Source> {
         let (settings, ca_pem) = self.settings().await?;
         let registry = settings.registry.and_then(|address| address.parse::<Address>().ok());
-        if let Some((_, url)) =
-            registry.filter(|address| address.names(&image.registry)).zip(settings.registry_url)
-        {
-            let endpoint = Endpoint::new(format!("{url}{NODE_PREFIX}/v2"));
-            return Ok(Source::BuiltIn(Box::new(Endpoint {
+        let url =
+            settings.registry_url.filter(|_| registry.is_some_and(|address| address.names(&image.registry)));
+        let endpoint = |url: String| -> Result<Endpoint> {
+            Ok(Endpoint {
                 cluster_tls: Some(self.tls(&ca_pem)?),
-                ..endpoint
-            })));
+                ..Endpoint::new(format!("{url}{NODE_PREFIX}/v2"))
+            })
+        };
+        let sharing = match (settings.share_images.as_deref(), &url) {
+            (Some("true"), _) => Sharing::First,
+            // Every node may read the built-in registry, so sharing its images reveals nothing.
+            (_, Some(_)) => Sharing::AsFallback,
+            (_, None) => Sharing::Never,
+        };
+        Ok(Source { built_in: url.map(endpoint).transpose()?, sharing })
+    }
+
+    async fn check_tag(&self, image: &Reference, digest: &str) -> Result<()> {
+        let Some(tag) = image.tag.as_deref().filter(|_| image.digest.is_none()) else { return Ok(()) };
+        if self.find(image).await?.built_in.is_some() {
+            let moved =
+                timeout(API_TIME_MAX, has_tag_moved(self.client.clone(), &image.repository, tag, digest))
+                    .await;
+            let unknown = "the API server cannot tell whether the nodes' build is current";
+            ensure!(
+                !moved.context(unknown)?.context(unknown)?,
+                "the nodes have only an older build of the tag"
+            );
         }
-        if settings.share_images.as_deref() != Some("true") {
-            return Ok(Source::Outside);
-        }
+        Ok(())
+    }
+
+    async fn find_peers(&self, image: &Reference) -> Result<Peers> {
         let (nodes, first) = (Api::<Node>::all(self.client.clone()), ListParams::default().limit(NODES_MAX));
         // Without the others, the registry has to do.
-        let nodes = timeout(API_TIME_MAX, nodes.list(&first)).await.ok().and_then(Result::ok);
-        let peers = peers(nodes.map(|nodes| nodes.items).unwrap_or_default(), &self.node_name, image);
-        Ok(Source::Shared(Box::new(Peers::new(self.node_name.clone(), peers, Some(self.tls(&ca_pem)?)))))
+        let (nodes, settings) = tokio::join!(timeout(API_TIME_MAX, nodes.list(&first)), self.settings());
+        let nodes = nodes.ok().and_then(Result::ok).map(|nodes| nodes.items).unwrap_or_default();
+        let tls = self.tls(&settings?.1)?;
+        Ok(Peers::new(self.node_name.clone(), peers(nodes, &self.node_name, image), Some(tls)))
     }
 }
 
+fn failed(image: &Reference, error: &anyhow::Error) -> isopod_runtime::Error {
+    isopod_runtime::Error::Registry(format!("pull {image}: {error:#}"))
+}
+
 impl Cluster for ClusterImages {
-    fn source<'a>(&'a self, image: &'a Reference) -> BoxFuture<'a, Result<Source, isopod_runtime::Error>> {
+    fn require_current<'a>(
+        &'a self,
+        image: &'a Reference,
+        digest: &'a str,
+    ) -> BoxFuture<'a, Result<(), isopod_runtime::Error>> {
         Box::pin(async move {
-            self.find(image)
+            self.check_tag(image, digest)
                 .await
-                .map_err(|error| isopod_runtime::Error::Registry(format!("pull {image}: {error:#}")))
+                .map_err(|error| isopod_runtime::Error::Registry(format!("{error:#}")))
         })
+    }
+
+    fn source<'a>(&'a self, image: &'a Reference) -> BoxFuture<'a, Result<Source, isopod_runtime::Error>> {
+        Box::pin(async move { self.find(image).await.map_err(|error| failed(image, &error)) })
+    }
+
+    fn peers<'a>(&'a self, image: &'a Reference) -> BoxFuture<'a, Result<Peers, isopod_runtime::Error>> {
+        Box::pin(async move { self.find_peers(image).await.map_err(|error| failed(image, &error)) })
     }
 }
 

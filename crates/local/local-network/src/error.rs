@@ -22,7 +22,7 @@ pub enum Error {
     )]
     Outbound(#[source] NftablesError),
     /// A port of the host could not be bound.
-    #[error("failed to publish {0}")]
+    #[error("failed to publish {0}{remedy}", remedy = if .1.kind() == ErrorKind::AddrInUse { IN_USE } else { "" })]
     Publish(SocketAddr, #[source] io::Error),
     /// The text does not describe a published port.
     #[error("{0:?} is not [[IP:]HOST_PORT:]NODE_PORT[/udp] with ports from 1 to 65535")]
@@ -37,6 +37,9 @@ pub enum Error {
     #[error("the cluster's network has stopped")]
     Stopped,
 }
+
+const IN_USE: &str =
+    " (stop the cluster or program that has the port, or give --registry or --publish another)";
 
 impl Error {
     /// Whether a port could not be published because another socket has it.

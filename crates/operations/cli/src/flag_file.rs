@@ -10,11 +10,18 @@ const BYTES_MAX: u64 = 4 << 20;
 
 /// Reads the file that `flag` names, unless another user controls it.
 pub fn bytes(flag: &str, path: &Path) -> Result<Vec<u8>> {
+    read(flag, path, isopod_trusted_file::open(path))
+}
+
+/// Like [`bytes`], but `-` is standard input.
+pub fn bytes_or_stdin(flag: &str, path: &Path) -> Result<Vec<u8>> {
+    if path == Path::new("-") { read(flag, path, Ok(std::io::stdin())) } else { bytes(flag, path) }
+}
+
+fn read(flag: &str, path: &Path, file: std::io::Result<impl Read>) -> Result<Vec<u8>> {
     let location = || format!("--{flag}: failed to read {}", path.display());
     let mut bytes = Vec::new();
-    isopod_trusted_file::open(path)
-        .and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes))
-        .with_context(location)?;
+    file.and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes)).with_context(location)?;
     let fits = bytes.len() as u64 <= BYTES_MAX;
     ensure!(fits, "--{flag}: {} is larger than {} MiB", path.display(), BYTES_MAX >> 20);
     Ok(bytes)

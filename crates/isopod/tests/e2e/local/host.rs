@@ -57,7 +57,19 @@ fn image_pushed_from_the_host_runs_on_an_agent_and_pods_cannot_push() -> Result<
     );
     let answer = run(machine.command("kubectl").args(["exec", "box", "--", "sh", "-c", &request]), None)?;
     ensure!(answer.out == "end\n" && !answer.err.contains("refused"), "{answer:?}");
-    machine.refuses("create b --registry", "5000")
+    machine.refuses("create b --registry", "5000 (stop the cluster or program that has the port")?;
+
+    // The next cluster at this address does not run the builds of the deleted one.
+    machine.cluster("delete a")?;
+    let kind_file = "kind: Cluster\napiVersion: kind.x-k8s.io/v1alpha4\n";
+    let created = run(&mut machine.isopod("cluster create b --registry --config=-"), Some(kind_file))?;
+    ensure!(created.ok, "{created:?}");
+    machine.kubectl("b", "run box --image=localhost:5000/box:1 -- sleep 3600")?;
+    until("the pull fails", LIMIT, || {
+        let events = machine.kubectl("b", "events --for=pod/box")?;
+        ensure!(events.contains("Failed to pull"), "{events}");
+        Ok(())
+    })
 }
 
 #[test]

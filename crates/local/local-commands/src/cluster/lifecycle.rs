@@ -129,10 +129,18 @@ pub(super) fn delete(args: &DeleteArgs, state: &StateDir, progress: &Progress) -
         for file in cluster.read_spec().map(|spec| spec.contexts).unwrap_or_default() {
             warn("failed to remove the context", kubeconfig::remove_context(cluster, &file));
         }
-        cluster.delete()?;
+        remove(cluster)?;
         progress.step(&format!("cluster {} deleted", cluster.name()));
         Ok(())
     })
+}
+
+/// Deletes a cluster whose lock the caller holds.
+pub(super) fn remove(cluster: &ClusterDir) -> Result<()> {
+    let spec = cluster.read_spec().unwrap_or_default();
+    cluster.delete()?;
+    warn("an image of its registry may stay", super::registry::forget_tags(cluster, &spec));
+    Ok(())
 }
 
 /// Deletes the clusters of `isopod cluster run` that a reboot has left behind.
@@ -146,7 +154,7 @@ pub(super) fn delete_abandoned(state: &StateDir, progress: &Progress) {
             && is_abandoned(&cluster)
         {
             progress.step(&format!("deleting cluster {}, whose command has ended", cluster.name()));
-            warn("failed to delete it", cluster.delete().map_err(Into::into));
+            warn("failed to delete it", remove(&cluster));
         }
     }
 }

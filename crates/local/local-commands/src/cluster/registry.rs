@@ -1,7 +1,7 @@
 //! `--registry` of a local cluster: the first server's registry, published on the host's loopback.
 
 use anyhow::{Context, Result, ensure};
-use isopod_local_cluster::{ClusterSpec, Role};
+use isopod_local_cluster::{ClusterDir, ClusterSpec, Role};
 use isopod_local_network::{GATEWAY, PublishedPort, Transport};
 use isopod_registry::Address;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -31,6 +31,17 @@ pub(super) fn set(spec: &mut ClusterSpec, address: Option<&Address>) -> Result<(
     let host = SocketAddr::new(address.ip().unwrap_or(Ipv4Addr::LOCALHOST.into()), address.port);
     spec.ports.push(PublishedPort { host, node_port: address.port, transport: Transport::Tcp });
     Ok(())
+}
+
+/// Removes the tags of the cluster's registry from the images that all clusters share. One cluster after another has its
+/// address, so this belongs where a cluster takes the address and where it is deleted.
+pub(super) fn forget_tags(cluster: &ClusterDir, spec: &ClusterSpec) -> Result<()> {
+    let mut flags = spec.nodes.iter().flat_map(|node| &node.args);
+    let Some(address) = flags.find_map(|flag| flag.strip_prefix(ADDRESS_FLAG)?.parse().ok()) else {
+        return Ok(());
+    };
+    crate::image::local::forget_registry(cluster.state(), &address)
+        .context("failed to remove the registry's tags")
 }
 
 #[cfg(test)]

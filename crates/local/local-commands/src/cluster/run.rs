@@ -97,7 +97,10 @@ pub(super) fn hold(
     match super::lock(&cluster, progress) {
         // The command has deleted it.
         Err(Error::NotFound(_)) => {}
-        locked => locked.and_then(|_lock| cluster.delete())?,
+        locked => {
+            let _lock = locked?;
+            super::lifecycle::remove(&cluster)?;
+        }
     }
     tie.release();
     progress.step(&format!("cluster {name} deleted"));

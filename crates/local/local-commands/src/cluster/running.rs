@@ -73,6 +73,7 @@ impl<'a> Running<'a> {
         let mut supervisor = cluster.launch(&super::binary()?)?;
         let ClusterStatus { api_port, ports, warnings, .. } = supervisor.status()?;
         warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
+        super::registry::forget_tags(cluster, &spec)?;
         let launched = ClusterSpec { api_port: Some(api_port), ports, is_stopped: false, ..spec.clone() };
         if launched != spec {
             cluster.write_spec(&launched)?;

@@ -53,8 +53,8 @@ pub(super) struct NodeSettings {
 /// What a new cluster consists of.
 #[derive(Args, Debug, Clone)]
 pub(super) struct Settings {
-    /// YAML file that sets the flags of the sections Nodes and Cluster by name, or a file of kind or k3d; command-line flags
-    /// take precedence
+    /// YAML file that sets the flags of the sections Nodes and Cluster by name, or a file of kind or k3d, or - for standard
+    /// input; command-line flags take precedence
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Number of servers, each of which is also a node; more than one make an HA cluster
@@ -133,7 +133,7 @@ impl Description {
             return Ok(Self { flags, nodes: BTreeMap::new(), translation: Translation::default() });
         };
         // Read once, since it may be a pipe.
-        let bytes = flag_file::bytes(config_file::CONFIG, &path)?;
+        let bytes = flag_file::bytes_or_stdin(config_file::CONFIG, &path)?;
         let variable = |name: &str| crate::clusters_dir::variable(name)?.into_os_string().into_string().ok();
         let translated = translation::read(&path, &bytes, &flags.values, &variable)?;
         if let Some((file, translation)) = translated {

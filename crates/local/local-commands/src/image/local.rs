@@ -32,6 +32,11 @@ pub(crate) fn import(state: &StateDir, archive: &Path, tag: Option<String>) -> R
     Ok(names)
 }
 
+/// Makes nodes pull again the tags that they have from a registry at this address.
+pub(crate) fn forget_registry(state: &StateDir, address: &isopod_registry::Address) -> Result<()> {
+    Ok(open(state)?.forget_registry(&|registry| address.names(registry), &clusters(state)?)?)
+}
+
 /// Creates a store in `target` with the images of a cluster, which must not be frozen. Returns their names.
 pub(crate) fn save(
     state: &StateDir,

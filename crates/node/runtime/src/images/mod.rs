@@ -49,7 +49,7 @@ pub(crate) use node::NodeImages;
 pub use node::SharedStores;
 pub use pack::{PackOptions, pack_binary};
 pub use peers::{Peer, Peers};
-pub use registry::{Cluster, Credentials, Endpoint, Endpoints, Proxies, Registries, Source};
+pub use registry::{Cluster, Credentials, Endpoint, Endpoints, Proxies, Registries, Sharing, Source};
 pub use registry_files::RegistryFiles;
 pub use saved::check_saved;
 pub use shared::ClusterImages;

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::config::{Descriptor, Manifest};
 use super::layers::Keep;
 use super::peers::{Origin, TargetImage};
-use super::registry::{PartialBlob, Registry, ResolvedImage, Source};
+use super::registry::{PartialBlob, Registry, ResolvedImage, Sharing, Source};
 use super::unpack::LAYER_BYTES_MAX;
 use super::{
     Credentials, DOCUMENT_BYTES_MAX, ImageConfig, ImageRecord, ImageStore, Registries, parse_reference,
@@ -66,31 +66,35 @@ impl ImageStore {
     ) -> Result<ImageRecord, Error> {
         let image = parse_reference(name)?;
         let busy = Arc::new(self.busy()?);
-        let source = match &registries.cluster {
+        let Source { built_in, sharing } = match &registries.cluster {
             Some(cluster) => cluster.source(&image).await?,
-            None => Source::Outside,
+            None => Source::default(),
         };
-        let (built_in, peers) = match source {
-            Source::Outside => (None, None),
-            Source::Shared(peers) => (None, Some(peers)),
-            Source::BuiltIn(endpoint) => (Some(*endpoint), None),
-        };
+        let cluster = registries.cluster.as_ref().filter(|_| sharing != Sharing::Never);
         let registry = Registry::new(image.clone(), credentials, registries, built_in)?;
         if self.knows(&image)?
             && let Some(digest) = registry.digest().await
             && let Some(known) = self.name_again(&image, &digest)?
         {
-            if peers.is_some() {
+            if cluster.is_some() {
                 self.grant(&known.id, &image.name(), &registry.access)?;
             }
             return Ok(known);
         }
-        let (resolved, config_bytes) = match (self.resolve(&registry, &image).await, &peers) {
+        let ((resolved, config_bytes), peers) = match (self.resolve(&registry, &image).await, cluster) {
             // Not if it has answered that the image is missing, or the credentials are wrong.
-            (Err(error @ Error::Registry(_)), Some(peers)) => {
-                peers.resolve(&image, &registry.access).await.ok_or(error)?
+            (Err(Error::Registry(failure)), Some(cluster)) => {
+                let peers = cluster.peers(&image).await?;
+                let resolved = peers.resolve(self, &image, &registry.access).await;
+                let failed = |why: &dyn std::fmt::Display| Error::Registry(format!("{failure}; {why}"));
+                let resolved = resolved.map_err(|why| failed(&why))?;
+                cluster.require_current(&image, &resolved.0.digest).await.map_err(|why| failed(&why))?;
+                (resolved, Some(peers))
             }
-            (resolved, _) => resolved?,
+            (resolved, Some(cluster)) if sharing == Sharing::First => {
+                (resolved?, Some(cluster.peers(&image).await?))
+            }
+            (resolved, _) => (resolved?, None),
         };
         let ResolvedImage { digest, manifest, documents } = resolved;
         let id = image_config(&image, &manifest)?.digest.clone();
@@ -104,10 +108,10 @@ impl ImageStore {
             Some(peers) => Some(peers.fetch(self, &wanted, &busy).await?),
             None => None,
         };
-        let origin = peers.is_some().then(|| Origin::new(image.name(), &documents));
+        let origin = cluster.is_some().then(|| Origin::new(image.name(), &documents));
         let pull = Pull {
             registry: &registry,
-            keep: if peers.is_some() { Keep::Recipe } else { Keep::Nothing },
+            keep: if cluster.is_some() { Keep::Recipe } else { Keep::Nothing },
             config: &config,
             chain_ids: config.chain_ids(),
             busy: busy.clone(),

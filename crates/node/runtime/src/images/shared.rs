@@ -7,6 +7,8 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use isopod_cri::Reference;
+
 use super::ImageStore;
 use super::index::Index;
 use crate::error::{Context, Error};
@@ -105,10 +107,62 @@ impl ImageStore {
         self.collect_garbage()
     }
 
+    /// Takes their tags from the images that were pulled from a registry, since the next registry at its address has other
+    /// builds under the same names. `is_its` gets the registry of a name. An imported image keeps its own names.
+    pub fn forget_registry(
+        &self,
+        is_its: &dyn Fn(&str) -> bool,
+        clusters: &[ClusterImages],
+    ) -> Result<(), Error> {
+        let is_its = |name: &String| Reference::parse(name).is_ok_and(|name| is_its(&name.registry));
+        self.change(|index| {
+            for image in &mut index.images {
+                let is_imported = image.pinned && image.tags.iter().all(is_its);
+                if !is_imported && image.tags.iter().any(is_its) {
+                    image.tags.retain(|tag| !is_its(tag));
+                    image.lost_tag = true;
+                }
+            }
+            Ok(())
+        })?;
+        self.publish(&[], clusters)
+    }
+
     /// Delays the removal of images until the file is closed.
     pub(super) fn hold_images(&self) -> Result<File, Error> {
         let (lock, path) = self.lock_file(CREATING)?;
         lock.lock_shared().what(|| format!("lock {}", path.display()))?;
         Ok(lock)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::images::ImageRecord;
+
+    #[test]
+    fn only_pulled_images_lose_the_tags_of_a_forgotten_registry() {
+        let root = tempfile::tempdir().unwrap();
+        let store = ImageStore::open_for(root.path(), None).unwrap();
+        let images = [
+            (false, &["localhost:5000/pulled:1"][..]),
+            (true, &["localhost:5000/imported:1"]),
+            (true, &["r.example/loaded:1", "localhost:5000/pushed:1"]),
+            (false, &["localhost:5001/other:1"]),
+        ];
+        for (number, (pinned, tags)) in images.into_iter().enumerate() {
+            let tags = tags.iter().map(|tag| (*tag).to_owned()).collect();
+            let image =
+                ImageRecord { id: format!("sha256:{number:064}"), tags, pinned, ..ImageRecord::default() };
+            let add = |index: &mut Index| {
+                index.insert(image);
+                Ok(())
+            };
+            store.change(add).unwrap();
+        }
+        store.forget_registry(&|registry| registry == "localhost:5000", &[]).unwrap();
+        let left: Vec<_> = store.list().unwrap().into_iter().map(|image| image.tags).collect();
+        assert_eq!(left, [["localhost:5000/imported:1"], ["r.example/loaded:1"], ["localhost:5001/other:1"]]);
     }
 }

@@ -189,7 +189,9 @@ pub(super) fn translate(to: &mut Translator<'_>) -> Result<()> {
         }
         None => {}
     }
+    let (creates, has_flag) = (file.registries.create.is_some(), to.given.0.contains_key("registry"));
     to.ignore(&[
+        ("registries.create", creates && has_flag, "--registry sets the registry and its address"),
         (
             "network",
             filled(file.network).is_some(),
@@ -202,7 +204,7 @@ pub(super) fn translate(to: &mut Translator<'_>) -> Result<()> {
         ("env", !file.env.is_empty(), "nodes get only the proxy variables, from this command's environment"),
         ("files", !file.files.is_empty(), "use --mount, or `kubectl apply` for manifests"),
         ("hostAliases", !file.host_aliases.is_empty(), "use hostAliases in pods"),
-        ("registries.create", file.registries.create.is_some(), "use --registry"),
+        ("registries.create", creates && !has_flag, "use --registry"),
         ("registries.use", !file.registries.r#use.is_empty(), USE_REGISTRIES_FILE),
     ]);
     k3s_options(to, &file.options.k3s, counts);

@@ -70,6 +70,15 @@ pub struct Peers {
     nodes: Vec<Peer>,
 }
 
+/// Why the nodes cannot stand in for a registry.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unresolved {
+    #[error("no node offers the image")]
+    Unknown,
+    #[error("nodes have different builds of the tag, so none is used")]
+    Disputed,
+}
+
 /// An image whose manifest and configuration are known.
 pub(super) struct TargetImage<'a> {
     pub(super) repository: String,
@@ -110,27 +119,26 @@ impl Peers {
     }
 
     /// The manifest and configuration of an image whose registry is down. A tag cannot be verified, so all nodes that
-    /// know it must agree.
+    /// know it must agree, this one included.
     pub(super) async fn resolve(
         &self,
+        store: &ImageStore,
         image: &Reference,
         access: &Access,
-    ) -> Option<(ResolvedImage, Vec<u8>)> {
+    ) -> Result<(ResolvedImage, Vec<u8>), Unresolved> {
         let name = image.canonical();
         let query = [("image", name.as_str()), ("access", access.as_str())];
         let asked: Vec<_> =
             self.nodes.iter().map(|peer| self.json::<Proof>(peer, "origin", &query)).collect();
-        let proofs = futures::future::join_all(asked).await;
-        let mut found: Vec<_> = proofs.into_iter().filter_map(|proof| proof?.verify(image)).collect();
-        let last = found.pop()?;
-        let is_agreed = found.iter().all(|(_, config)| *config == last.1);
-        if !is_agreed {
-            tracing::warn!(
-                image = name,
-                "the registry is down, and the nodes have different images of this name"
-            );
-        }
-        is_agreed.then_some(last)
+        let proofs = futures::future::join_all(asked).await.into_iter().chain([store.proof(image, access)]);
+        let mut found: Vec<_> = proofs.filter_map(|proof| proof?.verify(image)).collect();
+        let last = found.pop().ok_or(Unresolved::Unknown)?;
+        // This node may have a newer build for which it has no proof, as an imported one.
+        let own = store.find(&name).ok().flatten().map(|own| own.id);
+        let is_agreed = found.iter().all(|(_, config)| *config == last.1)
+            && own
+                .is_none_or(|own| last.0.manifest.config.as_ref().is_some_and(|config| config.digest == own));
+        if is_agreed { Ok(last) } else { Err(Unresolved::Disputed) }
     }
 
     /// Installs the layers that other nodes have, or soon will. It is then this node's turn to download the rest.

@@ -15,7 +15,7 @@ use tokio::net::TcpListener;
 
 use super::*;
 use crate::images::layers::DigestReader;
-use crate::images::{Cluster, Credentials, Endpoint, ImageRecord, Registries, Source};
+use crate::images::{Cluster, Credentials, Endpoint, ImageRecord, Registries, Sharing, Source};
 
 /// `user:password`.
 const AUTHORIZATION: &str = "Basic dXNlcjpwYXNzd29yZA==";
@@ -124,9 +124,19 @@ struct Node {
 struct Others(String, Vec<Peer>);
 
 impl Cluster for Others {
-    fn source<'a>(&'a self, _: &'a Reference) -> BoxFuture<'a, Result<Source, Error>> {
+    fn require_current<'a>(&'a self, _: &'a Reference, _: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// The repository `fallback` is shared as those of the built-in registry are.
+    fn source<'a>(&'a self, image: &'a Reference) -> BoxFuture<'a, Result<Source, Error>> {
+        let sharing = if image.name().ends_with("/fallback") { Sharing::AsFallback } else { Sharing::First };
+        Box::pin(async move { Ok(Source { built_in: None, sharing }) })
+    }
+
+    fn peers<'a>(&'a self, _: &'a Reference) -> BoxFuture<'a, Result<Peers, Error>> {
         let others = self.1.iter().filter(|peer| peer.name != self.0).cloned().collect();
-        Box::pin(async { Ok(Source::Shared(Box::new(Peers::new(self.0.clone(), others, None)))) })
+        Box::pin(async { Ok(Peers::new(self.0.clone(), others, None)) })
     }
 }
 
@@ -202,6 +212,9 @@ async fn tag_is_resolved_by_nodes_only_if_they_agree() {
     nodes[2].pull("app:1", "", &new, &peers).await.unwrap_err();
     let by_digest = first.digests[0].trim_start_matches("registry.example/");
     assert_eq!(nodes[2].content(&nodes[2].pull(by_digest, "", &new, &peers).await.unwrap()), "old");
+    let refused = nodes[1].pull("app:1", "", &new, &peers).await.unwrap_err().to_string();
+    assert!(refused.contains("different builds"), "a node's own build counts: {refused}");
+    assert_eq!(nodes[1].content(&nodes[1].pull("app:1", "", &new, &[]).await.unwrap()), "new");
     assert_eq!(nodes[2].content(&nodes[2].pull("app:1", "", &new, &peers[1..]).await.unwrap()), "new");
 
     let image = Reference::parse(&first.digests[0]).unwrap();
@@ -227,4 +240,18 @@ async fn wrong_slow_and_dead_nodes_leave_the_pull_to_the_registry() {
     let peers = urls.map(|url| Peer { name: url.clone(), url });
     assert_eq!(nodes[0].content(&nodes[0].pull("app:1", "", &outside, &peers).await.unwrap()), "content");
     assert_eq!((outside.sent(), std::fs::read_dir(nodes[0].store.layers_root()).unwrap().count()), (2, 2));
+}
+
+#[tokio::test]
+async fn image_that_is_shared_as_a_fallback_comes_from_nodes_only_while_its_registry_is_down() {
+    let (outside, (nodes, peers)) = (Outside::new("content"), nodes(3).await);
+    for node in &nodes[..2] {
+        node.pull("fallback:1", "", &outside, &peers).await.unwrap();
+    }
+    assert_eq!(outside.sent(), 4);
+    outside.is_down.store(true, Ordering::Relaxed);
+    assert_eq!(
+        nodes[2].content(&nodes[2].pull("fallback:1", "", &outside, &peers).await.unwrap()),
+        "content"
+    );
 }

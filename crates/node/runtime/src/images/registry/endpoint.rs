@@ -89,19 +89,40 @@ pub(super) fn is_loopback(host: &str) -> bool {
 pub type Endpoints = Arc<dyn Fn(&Reference) -> Result<Vec<Endpoint>, Error> + Send + Sync>;
 
 /// Where a node gets an image.
-pub enum Source {
-    /// From the [`Endpoints`] of its registry.
-    Outside,
-    /// The same, but with the layers of other nodes first.
-    Shared(Box<Peers>),
-    /// From the cluster's own registry.
-    BuiltIn(Box<Endpoint>),
+#[derive(Debug, Default)]
+pub struct Source {
+    /// The cluster's own registry, which replaces the [`Endpoints`].
+    pub built_in: Option<Endpoint>,
+    /// When other nodes are asked.
+    pub sharing: Sharing,
+}
+
+/// When a node takes an image from other nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Sharing {
+    /// Nor does it offer the image.
+    #[default]
+    Never,
+    /// Only if the registry does not answer.
+    AsFallback,
+    /// It asks them for the layers before it asks the registry.
+    First,
 }
 
 /// The cluster that a node is part of.
 pub trait Cluster: Send + Sync {
     /// Called on every pull.
     fn source<'a>(&'a self, image: &'a Reference) -> BoxFuture<'a, Result<Source, Error>>;
+
+    /// The nodes to ask for an image that is shared.
+    fn peers<'a>(&'a self, image: &'a Reference) -> BoxFuture<'a, Result<Peers, Error>>;
+
+    /// Fails if the nodes' manifest with this digest may be an old build of the image's tag.
+    fn require_current<'a>(
+        &'a self,
+        image: &'a Reference,
+        digest: &'a str,
+    ) -> BoxFuture<'a, Result<(), Error>>;
 }
 
 /// Registry endpoints and proxies.

@@ -24,7 +24,7 @@ use sha2::{Digest, Sha256};
 
 pub use auth::Credentials;
 pub(super) use blob::PartialBlob;
-pub use endpoint::{Cluster, Endpoint, Endpoints, Registries, Source};
+pub use endpoint::{Cluster, Endpoint, Endpoints, Registries, Sharing, Source};
 use host::Host;
 pub use isopod_http_connection::client::Proxies;
 
