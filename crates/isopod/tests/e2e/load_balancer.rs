@@ -66,14 +66,7 @@ fn pool_addresses_serve_the_same_port_and_fail_over_even_without_the_api() -> Re
     })?;
     run_ok(client.command("ip").args(["address", "add", "192.168.77.102/24", "dev", "eth0"]))?;
     cluster.kubectl(&["create", "service", "loadbalancer", "taken", "--tcp=80"])?;
-    until("the conflict is reported", MINUTE, || {
-        let events = cluster.kubectl(&["events", "--for=service/taken"])?;
-        ensure!(
-            events.contains("192.168.77.102 is not announced") && !events.contains("Announcing"),
-            "{events}"
-        );
-        Ok(())
-    })?;
+    wait_for_address(&cluster, "service/taken", "192.168.77.103")?;
 
     // A node that is excluded hands over.
     let old = served_by(&client, LOCAL[0], None)?;
@@ -112,4 +105,52 @@ fn pool_addresses_serve_the_same_port_and_fail_over_even_without_the_api() -> Re
         cluster.lan.set_connected(&hosts[old], true)?;
     }
     Ok(())
+}
+
+#[test]
+fn ingress_and_services_get_their_addresses_again_and_may_share_one() -> Result<()> {
+    sandbox!();
+    let mut cluster = cluster_with(&["--load-balancer-pool=192.168.77.100-192.168.77.110"])?;
+    let kubectl = |cluster: &Cluster, line: &str| cluster.kubectl(&Vec::from_iter(line.split(' ')));
+    let create = |cluster: &Cluster, name: &str, port: u16, address: &str| {
+        kubectl(cluster, &format!("create service loadbalancer {name} --tcp={port}"))?;
+        wait_for_address(cluster, &format!("service/{name}"), address)
+    };
+    let create_site = |cluster: &Cluster, address: &str| {
+        kubectl(cluster, "create ingress site --class=isopod --rule=/*=web:80")?;
+        wait_for_address(cluster, "ingress/site", address)
+    };
+    create_site(&cluster, "192.168.77.100")?;
+    create(&cluster, "first", 53, "192.168.77.101")?;
+    kubectl(&cluster, "delete ingress/site service/first")?;
+    kubectl(&cluster, "-n=kube-system wait --for=delete service/ingress-80 --timeout=60s")?;
+    cluster.terminate()?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    create(&cluster, "second", 54, "192.168.77.102")?;
+    create(&cluster, "first", 53, "192.168.77.101")?;
+    create_site(&cluster, "192.168.77.100")?;
+
+    kubectl(&cluster, "annotate service first second metallb.io/allow-shared-ip=dns")?;
+    kubectl(&cluster, "annotate service second metallb.io/loadBalancerIPs=192.168.77.101")?;
+    wait_for_address(&cluster, "service/second", "192.168.77.101")?;
+
+    // A pinned address stays with the ingress while there is no Ingress.
+    kubectl(
+        &cluster,
+        "-n=kube-system annotate service ingress-80 metallb.io/loadBalancerIPs=192.168.77.110",
+    )?;
+    wait_for_address(&cluster, "ingress/site", "192.168.77.110")?;
+    kubectl(&cluster, "delete ingress/site")?;
+    until("the ingress no longer listens", MINUTE, || {
+        let slices = kubectl(
+            &cluster,
+            "-n=kube-system get endpointslices -l=kubernetes.io/service-name=ingress-80 -o=name",
+        )?;
+        ensure!(slices.is_empty(), "{slices}");
+        Ok(())
+    })?;
+    let address = "-n=kube-system get service ingress-80 -o=jsonpath={.status.loadBalancer.ingress[0].ip}";
+    assert_eq!(kubectl(&cluster, address)?, "192.168.77.110");
+    create_site(&cluster, "192.168.77.110")
 }

@@ -11,6 +11,7 @@ use isopod_client::ObjectKey;
 use isopod_ingress_core::{
     GATEWAY_CONTROLLER, INGRESS_CONTROLLER, MANAGED_BY, MANAGER, NAME, Socket, Transport,
 };
+use isopod_rules::load_balancer::FIXED_ADDRESSES;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kube::Client;
@@ -190,7 +191,8 @@ async fn delete(api: &Api<DynamicObject>, object: &DynamicObject) -> Result<(), 
     settled(api.delete(name, &DeleteParams::default()).await)
 }
 
-/// Creates the Services of these sockets with the EndpointSlices of this node and of `agents`, and deletes all others.
+/// Creates the Services of these sockets with the EndpointSlices of this node and of `agents`, and deletes all others
+/// whose address is not pinned.
 pub(crate) async fn sockets(
     client: &Client,
     node: &str,
@@ -245,6 +247,13 @@ pub(crate) async fn sockets(
     Ok(())
 }
 
+/// Whether an administrator has chosen the Service's address. It then holds that while no Ingress needs its port.
+fn is_pinned(service: &DynamicObject) -> bool {
+    let mut annotations = service.metadata.annotations.iter().flatten();
+    service.data["spec"]["loadBalancerIP"].as_str().is_some_and(|text| !text.is_empty())
+        || annotations.any(|(key, value)| FIXED_ADDRESSES.contains(&key.as_str()) && !value.is_empty())
+}
+
 async fn publish_services(
     services: &Api<DynamicObject>,
     wanted: &BTreeMap<Socket, Vec<SocketAddr>>,
@@ -254,6 +263,7 @@ async fn publish_services(
     for service in &ours(services).await? {
         let name = service.metadata.name.as_deref().unwrap_or_default();
         match missing.remove(name) {
+            None if is_pinned(service) => {}
             None => delete(services, service).await?,
             Some((_, at)) if at.len() > 1 && service.data["spec"]["ipFamilyPolicy"] == "SingleStack" => {
                 make_dual_stack(services, name).await?;
@@ -279,6 +289,10 @@ pub fn remove(client: Client, node: String) -> futures::future::BoxFuture<'stati
             && class.data["spec"]["controller"] == INGRESS_CONTROLLER
         {
             delete(&classes, &class).await?;
+        }
+        let services = services(&client);
+        for service in &ours(&services).await? {
+            delete(&services, service).await?;
         }
         sockets(&client, &node, &BTreeMap::new(), &[]).await
     })

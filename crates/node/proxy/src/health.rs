@@ -210,7 +210,7 @@ pub(crate) fn serve(
 ) -> impl Future<Output = ()> + use<> {
     let mut servers = tokio::task::JoinSet::new();
     if let Some(at) = config.healthz_bind_address {
-        let handler: Handler = Arc::new(move |path| match path {
+        let handler: Handler = Arc::new(move |uri| match uri.path() {
             "/healthz" => health.answer(false),
             "/livez" => health.answer(true),
             _ => answer(404, "text/plain", "404 page not found\n"),
@@ -219,14 +219,15 @@ pub(crate) fn serve(
     }
     if let Some(at) = config.metrics_bind_address {
         let serve_flags = config.serve_flags;
-        let handler: Handler = Arc::new(move |path| match path {
+        let handler: Handler = Arc::new(move |uri| match uri.path() {
             "/metrics" => answer(200, CONTENT_TYPE, Target::Proxy.render()),
             "/healthz" => {
-                Target::Proxy.observe_check("ping", "healthz", true);
-                answer(200, "text/plain", "ok")
+                let (status, text) =
+                    isopod_component_server::checks::respond(Target::Proxy, uri, &[("ping", true)]);
+                answer(status.as_u16(), "text/plain", text)
             }
             "/proxyMode" => answer(200, "text/plain", mode.to_string()),
-            _ => introspect(Target::Proxy, path, "", SystemClock.now())
+            path => introspect(Target::Proxy, path, "", SystemClock.now())
                 .filter(|_| serve_flags || path != "/flagz")
                 .unwrap_or_else(|| answer(404, "text/plain", "404 page not found\n")),
         });

@@ -12,7 +12,7 @@ use std::io;
 
 pub use link::Link;
 pub use packets::{Heard, Mac, Requester, checksum};
-pub use responder::Responder;
+pub use responder::{Responder, holder};
 
 /// Why this machine cannot have an address.
 #[derive(Debug, thiserror::Error)]

@@ -4,15 +4,39 @@
 
 use std::net::{IpAddr, Ipv6Addr, UdpSocket};
 use std::os::fd::AsRawFd;
+use std::time::Duration;
 
 use nix::libc::{self, BPF_ABS, BPF_B, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
 use socket2::{Domain, Protocol, SockFilter, Socket, Type};
+use tokio::time::{Instant, timeout_at};
 
-use crate::packets::{self, Heard, ICMPV6, Requester};
+use crate::packets::{self, Heard, ICMPV6, Mac, Requester};
 use crate::{Error, Link, failed};
 
 /// As much of a frame as is parsed.
 const FRAME_BYTES: usize = 78;
+
+/// How often [`holder`] probes, and how long it waits each time.
+const PROBES: u32 = 3;
+const PROBE_WAIT: Duration = Duration::from_millis(150);
+
+/// The other machine on the link that answers for an address, if any.
+///
+/// # Errors
+/// The address is this machine's, or cannot be probed from here.
+pub async fn holder(address: IpAddr) -> Result<Option<Mac>, Error> {
+    let responder = Responder::open(Link::open(address, Ipv6Addr::UNSPECIFIED.into())?)?;
+    for _ in 0..PROBES {
+        responder.probe()?;
+        let deadline = Instant::now() + PROBE_WAIT;
+        while let Ok(heard) = timeout_at(deadline, responder.next()).await {
+            if let Heard::Claim(mac) = heard? {
+                return Ok(Some(mac));
+            }
+        }
+    }
+    Ok(None)
+}
 
 /// A socket for the frames about one address.
 pub struct Responder {

@@ -7,13 +7,15 @@
 //! - With `externalTrafficPolicy: Local`, only nodes with a serving endpoint are listed, because no external load
 //!   balancer runs health checks against them. While a Service's selector yields none, all nodes are listed, so that
 //!   it is not pending for lack of pods.
-//! - `loadBalancerIP` selects one of the nodes' addresses. Any other value causes a warning, and all are listed.
+//! - `loadBalancerIP`, or MetalLB's annotation, selects one of the nodes' addresses. Any other value causes a warning, and all are listed.
 //! - A Service whose addresses another load balancer sets is left to it.
 
 mod ownership;
 mod pool;
+mod range;
 #[cfg(test)]
 mod tests;
+mod wishes;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -30,7 +32,10 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use crate::meta::{Meta, key, reference};
 use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
 use ownership::{Origin, Ownership};
-pub use pool::{Assignment, InvalidRange, Pool, PoolRange};
+pub use pool::{Assignment, History, Pool, Probes, Step};
+pub use range::{InvalidRange, PoolRange};
+use wishes::Requested;
+pub use wishes::SharingTerms;
 
 /// Keeps a deleted Service until its load balancer is gone.
 pub const FINALIZER: &str = "service.kubernetes.io/load-balancer-cleanup";
@@ -145,26 +150,28 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
     plan
 }
 
-/// Keeps only the `loadBalancerIP` of the addresses in its IP family. Returns why not, if it is not among them.
+/// Keeps only the requested addresses in their IP families. Returns why not, if one is not among them.
 fn select_requested(
     service: &Service,
     addresses: &mut Vec<IpAddr>,
     nodes: &BTreeSet<IpAddr>,
 ) -> Option<String> {
-    let text = requested(service)?;
-    let why = match text.trim().parse::<IpAddr>() {
-        Ok(requested) if addresses.contains(&requested) => {
-            addresses.retain(|ip| *ip == requested || ip.is_ipv4() != requested.is_ipv4());
-            return None;
-        }
-        Ok(requested) if !has_family(service, requested) => "the Service does not have its IP family",
-        Ok(requested) if nodes.contains(&requested) => {
-            "its node is not ready, is excluded from load balancers, or has no endpoint that the traffic policy allows"
-        }
-        Ok(_) => "it is not the address of a node, and the servers have no --load-balancer-pool",
-        Err(_) => "it is not an IP address",
+    let request = Requested::of(service)?;
+    let requested = match request.addresses() {
+        Ok(requested) => requested,
+        Err(why) => return Some(request.refusal(why)),
     };
-    Some(format!("spec.loadBalancerIP {text:?} is not assigned: {why}"))
+    let Some(missing) = requested.iter().find(|ip| !addresses.contains(ip)) else {
+        addresses.retain(|ip| requested.iter().all(|one| one == ip || one.is_ipv4() != ip.is_ipv4()));
+        return None;
+    };
+    Some(request.refusal(if !has_family(service, *missing) {
+        "the Service does not have its IP family"
+    } else if nodes.contains(missing) {
+        "its node is not ready, is excluded from load balancers, or has no endpoint that the traffic policy allows"
+    } else {
+        "it is not the address of a node, and the servers have no --load-balancer-pool"
+    }))
 }
 
 /// Removes the addresses and the finalizer of a Service that no longer needs a load balancer.
@@ -216,11 +223,6 @@ fn write(service: &Service, status: Value, hold: bool) -> Action {
     let text = "Error syncing load balancer: failed to update load balancer status: ";
     Action::patch_status(Target::of(service), PatchKind::Merge, body)
         .err_event(Event::warning(reference(service), "SyncLoadBalancerFailed", text).tail(Tail::Error))
-}
-
-/// The Service's `loadBalancerIP`, unless that is empty.
-fn requested(service: &Service) -> Option<&str> {
-    service.spec.as_ref()?.load_balancer_ip.as_deref().filter(|text| !text.is_empty())
 }
 
 /// Whether the Service is served in the family of an address.

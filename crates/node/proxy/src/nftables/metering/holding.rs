@@ -12,9 +12,6 @@ use std::io;
 use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 
-/// The packets that wait for all Services together, each with about 1 KiB of kernel memory.
-pub(super) const PACKETS_MAX: u32 = 8192;
-
 struct Waiting {
     id: PacketId,
     addresses: Addresses,

@@ -53,7 +53,7 @@ impl Metering {
         tasks.spawn(counting::run(shared.clone()));
         let support = match queue::support()
             .await
-            .map(|support| (support, Queue::bind(HOLD_QUEUE, holding::PACKETS_MAX)))
+            .map(|support| (support, Queue::bind(HOLD_QUEUE, isopod_traffic::ALL_HELD_MAX)))
         {
             Some((support, Ok(queue))) => {
                 tasks.spawn(holding::run(queue, shared.clone()));

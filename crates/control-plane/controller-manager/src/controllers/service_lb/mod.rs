@@ -1,17 +1,21 @@
 //! Runs the controller that assigns addresses to Services of type LoadBalancer.
 
+mod allocator;
+
+use std::sync::Arc;
+
 use isopod_client::{Change, ObjectKey, Store, WorkQueue};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
-use isopod_controller_manager_core::service_lb::{Pool, View, concerns, facts, ports, reconcile};
+use isopod_controller_manager_core::service_lb::{SharingTerms, View, concerns, facts, ports, reconcile};
 use isopod_rules::load_balancer::{addresses, is_local};
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use parking_lot::Mutex;
 
 use super::endpoints::{BY_SERVICE, index_slices};
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
+use allocator::Allocator;
 
 /// Index of Services by the ports they want on the nodes, and of all that concern this controller under [`ALL`].
 const BY_NODES_PORT: &str = "loadBalancerPort";
@@ -43,7 +47,10 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         // Other Services may be waiting for an address, or share one with this Service.
         let moves = match change {
             Change::Added(new) => !addresses(new).is_empty(),
-            Change::Updated { old, new } => addresses(old) != addresses(new) && !addresses(old).is_empty(),
+            Change::Updated { old, new } => {
+                (addresses(old) != addresses(new) || SharingTerms::of(old) != SharingTerms::of(new))
+                    && !addresses(old).is_empty()
+            }
             Change::Deleted(old) => concerns(old),
         };
         if has_pool && moves {
@@ -74,22 +81,22 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     let (services, nodes, slices) = (services.store(), nodes.store(), slices.store());
     let (context, pacing) = (context.clone(), control.pacing());
-    let pool = Mutex::new(Pool::new(ranges));
-    Some(control.run(move |key, _| {
-        let (nodes, mut pool) = (nodes.list(), pool.lock());
-        let service = services.get(key);
-        let pooled = service.as_ref().filter(|service| pool.serves(service, &nodes));
-        let assignment =
-            pooled.map(|service| pool.assign(service, &services.by_index(BY_NODES_PORT, ALL), &nodes));
-        if assignment.is_none() {
-            pool.forget(key.as_str());
+    let allocator = Arc::new(Allocator::new(ranges));
+    Some(control.run_with_reads(move |key, _, client| {
+        let (services, slices, nodes) = (services.clone(), slices.clone(), nodes.list());
+        let (context, allocator) = (context.clone(), allocator.clone());
+        pacing.read(&key, nodes.len());
+        async move {
+            let (service, all) = (services.get(&key), || services.by_index(BY_NODES_PORT, ALL));
+            let allocation = allocator.allocate(&client, &key, service.as_deref(), &all, &nodes).await?;
+            let Some(service) = service else { return Ok(Plan::nothing()) };
+            let others = ports(&service).into_iter().flat_map(|port| services.by_index(BY_NODES_PORT, &port));
+            let others = others.filter(|other| !allocator.serves(other, &nodes)).collect();
+            let (slices, assignment) = (slices.by_index(BY_SERVICE, key.as_str()), allocation.assignment);
+            let mut plan =
+                reconcile(&service, &View { nodes, slices, others, assignment, now: context.now() });
+            allocation.retry_after.into_iter().for_each(|delay| plan.requeue(delay));
+            Ok(plan)
         }
-        let Some(service) = service else { return Plan::nothing() };
-        let others = ports(&service).into_iter().flat_map(|port| services.by_index(BY_NODES_PORT, &port));
-        let others = others.filter(|other| !pool.serves(other, &nodes)).collect();
-        drop(pool);
-        let slices = slices.by_index(BY_SERVICE, key.as_str());
-        pacing.read(key, nodes.len());
-        reconcile(&service, &View { nodes, slices, others, assignment, now: context.now() })
     }))
 }
