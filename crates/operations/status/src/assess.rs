@@ -3,12 +3,12 @@
 //! A problem that explains others is reported alone: without quorum, failing health checks are no news.
 
 use crate::report::{AddonStatus, LostVolume, ProcessRole, Report, VirtualIpStatus, VolumeStatus};
-use crate::{certificates, crashes};
+use crate::{acme, certificates, crashes, served_certificates};
 use isopod_installation::data_dir::FREE_BYTES_MIN;
 use jiff::Timestamp;
 
 /// Names that a sentence lists.
-const NAMES_MAX: usize = 5;
+pub(super) const NAMES_MAX: usize = 5;
 /// Free disk below which the kubelet evicts pods by default.
 const DISK_AVAILABLE_PERCENT_MIN: u64 = 5;
 
@@ -62,16 +62,13 @@ pub(super) fn assess(report: &mut Report, now: Timestamp) {
     for (claim, why) in &report.volumes.not_backed_up {
         warnings.push(format!("the last backup is partial and lacks {claim}: {why}"));
     }
-    warnings.extend(report.acme_failures.iter().take(NAMES_MAX).map(|failure| {
-        let (secret, message, retry_at) = (&failure.secret, &failure.message, failure.retry_at);
-        format!(
-            "failed to order the certificate of Secret {secret}, next attempt at {retry_at:.0}: {message}"
-        )
-    }));
-    let more = report.acme_failures.iter().skip(NAMES_MAX).map(|failure| failure.secret.as_str());
-    warnings.extend(
-        names(more.collect()).map(|names| format!("more certificates failed ({names}): -o json shows why")),
-    );
+    acme::assess(&report.acme_failures, now, &mut warnings);
+    served_certificates::assess(&report.served_certificates, now, &mut problems, &mut warnings);
+    if report.registry.is_some_and(|registry| registry.available_bytes == 0) {
+        warnings.push(
+            "the registry has no room for pushes: run `isopod registry prune`, or free disk space".to_owned(),
+        );
+    }
     addons(&report.addons, &mut warnings);
     report.healthy = problems.is_empty();
     (report.problems, report.warnings) = (problems, warnings);

@@ -3,11 +3,11 @@
 
 use crate::lost_files::LostFiles;
 use crate::report::{
-    ApiStatus, BackupStatus, MemberStatus, NetworkStatus, NodeStatus, ProcessRole, Report, SnapshotStatus,
-    VirtualIpStatus, VolumeStatus,
+    ApiStatus, BackupStatus, CertificateStatus, MemberStatus, NetworkStatus, NodeStatus, ProcessRole, Report,
+    SnapshotStatus, VirtualIpStatus, VolumeStatus,
 };
 use crate::store::{StoreStatus, failure_of};
-use crate::{acme, assess, backups, local, snapshots, virtual_ips, volumes};
+use crate::{acme, assess, backups, local, served_certificates, snapshots, virtual_ips, volumes};
 use anyhow::{Context, Result, anyhow};
 use futures::future::LocalBoxFuture;
 use isopod_cli::output::format_error;
@@ -52,6 +52,7 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
             disk: local::disk(data_dir),
             addons: local::addons(data_dir),
             certificates: local::certificates(data_dir, &role),
+            registry: isopod_registry::usage(&data_dir.join(isopod_registry::DIRECTORY)).ok(),
             ..Report::default()
         };
         if report.process.as_ref().is_some_and(|process| !process.suspended) {
@@ -70,42 +71,62 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
                 process.lost_files =
                     LostFiles::of(directories, &role, process.pid, report.network.traffic.is_some());
             }
-            (report.volumes, report.virtual_ips, report.snapshots, report.backups, report.acme_failures) =
+            let ClusterData { volumes, virtual_ips, snapshots, backups, acme_failures, served_certificates } =
                 data;
+            report = Report {
+                volumes,
+                virtual_ips,
+                snapshots,
+                backups,
+                acme_failures,
+                served_certificates,
+                ..report
+            };
         }
         assess::assess(&mut report, Timestamp::now());
         Ok(report)
     })
 }
 
-/// The volumes, virtual IPs, snapshots, backups and failed orders of certificates. If the API server does not answer,
-/// that is reported as a problem of its own.
-async fn data(
-    data_dir: &Path,
-    role: &Role,
-    deadline: Instant,
-) -> (VolumeStatus, Vec<VirtualIpStatus>, Option<SnapshotStatus>, Option<BackupStatus>, Vec<Failure>) {
+/// The parts of a [`Report`] that are read from the cluster's objects.
+#[derive(Default)]
+struct ClusterData {
+    volumes: VolumeStatus,
+    virtual_ips: Vec<VirtualIpStatus>,
+    snapshots: Option<SnapshotStatus>,
+    backups: Option<BackupStatus>,
+    acme_failures: Vec<Failure>,
+    served_certificates: Vec<CertificateStatus>,
+}
+
+/// If the API server does not answer, that is reported as a problem of its own.
+async fn data(data_dir: &Path, role: &Role, deadline: Instant) -> ClusterData {
     let unchecked = |error| VolumeStatus { error: Some(format_error(&error)), ..Default::default() };
     if let Role::Agent(joined) = role {
         let own =
             async { volumes::of_own_pods(own_node(data_dir, joined).await?.0.client(), &joined.node).await };
-        return (within(deadline, own).await.unwrap_or_else(unchecked), Vec::new(), None, None, Vec::new());
+        return ClusterData {
+            volumes: within(deadline, own).await.unwrap_or_else(unchecked),
+            ..Default::default()
+        };
     }
     let Ok(client) = within(deadline, admin::admin_client(data_dir)).await else { return Default::default() };
-    let (volumes, virtual_ips, snapshots, backups, orders) = tokio::join!(
+    let (volumes, virtual_ips, snapshots, backups, orders, served) = tokio::join!(
         volumes::of_cluster(&client, deadline),
         within(deadline, virtual_ips::gather(&client)),
         within(deadline, snapshots::gather(data_dir, Timestamp::now())),
         within(deadline, backups::gather(&client, Timestamp::now())),
-        within(deadline, acme::gather(&client, Timestamp::now())),
+        within(deadline, acme::gather(&client)),
+        within(deadline, served_certificates::gather(&client)),
     );
-    (
-        volumes.unwrap_or_else(unchecked),
-        virtual_ips.unwrap_or_default(),
-        snapshots.ok(),
-        backups.unwrap_or_default(),
-        orders.unwrap_or_default(),
-    )
+    ClusterData {
+        volumes: volumes.unwrap_or_else(unchecked),
+        virtual_ips: virtual_ips.unwrap_or_default(),
+        snapshots: snapshots.ok(),
+        backups: backups.unwrap_or_default(),
+        acme_failures: orders.unwrap_or_default(),
+        served_certificates: served.unwrap_or_default(),
+    }
 }
 
 async fn within<T, E>(deadline: Instant, request: impl Future<Output = Result<T, E>>) -> Result<T>

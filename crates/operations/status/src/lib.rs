@@ -18,6 +18,7 @@ pub mod gather;
 mod local;
 mod lost_files;
 pub mod report;
+mod served_certificates;
 mod snapshots;
 mod store;
 pub mod text;

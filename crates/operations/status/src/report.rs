@@ -48,6 +48,12 @@ pub struct Report {
     /// The certificates whose last order failed.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) acme_failures: Vec<isopod_ingress_core::acme::schedule::Failure>,
+    /// The certificates of Ingresses and Gateways, each with the name of its Secret. The first to expire comes first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) served_certificates: Vec<CertificateStatus>,
+    /// `None` unless this server has the files of the built-in registry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) registry: Option<isopod_registry::Usage>,
 }
 
 /// What the remedies name, which depends on whether a service runs the process.

@@ -1,7 +1,7 @@
 //! The status as text: a line for each subject, then the problems. Its length does not grow with the cluster.
 
 use crate::report::{NetworkStatus, ProcessRole, Report, VirtualIpStatus};
-use isopod_cli::output::age;
+use isopod_cli::output::{age, size};
 
 /// Lines of a label and a text.
 #[derive(Default)]
@@ -59,8 +59,20 @@ pub fn render(report: &Report, verbose: bool) -> String {
         let gibibytes = disk.available_bytes as f64 / f64::from(1 << 30);
         lines.add("disk", &format!("{gibibytes:.1} GiB free ({}%)", disk.available_percent()));
     }
+    if let Some(registry) = &report.registry {
+        lines.add(
+            "registry",
+            &format!("{}, room for {} more", size(registry.bytes), size(registry.available_bytes)),
+        );
+    }
     if let Some(first) = report.certificates.first() {
         lines.add("certs", &format!("first expiry {} ({})", first.not_after.strftime("%F"), first.name));
+    }
+    if let Some(first) = report.served_certificates.first() {
+        lines.add(
+            "site certs",
+            &format!("first expiry {} (Secret {})", first.not_after.strftime("%F"), first.name),
+        );
     }
     network(&report.network, &mut lines);
     let applied = report.addons.applied.len();
@@ -150,7 +162,7 @@ fn details(report: &Report, lines: &mut Lines) {
         let text = format!("{}  {}  {}", node.name, readiness(node.ready), node.pressure.join(" "));
         lines.add("node", text.trim_end());
     }
-    for certificate in &report.certificates {
+    for certificate in report.certificates.iter().chain(&report.served_certificates) {
         lines.add("cert", &format!("{}  {}", certificate.name, certificate.not_after));
     }
     for outcome in report.network.traffic.iter().flat_map(|traffic| &traffic.outcomes) {

@@ -4,7 +4,7 @@ pub(crate) mod pebble;
 
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Agent, Cluster, ClusterOptions, Service, busybox, run_ok, until};
+use isopod_testkit::{Agent, Cluster, ClusterOptions, Service, busybox, run, run_ok, until};
 use pebble::Pebble;
 use serde_json::Value;
 use std::time::Duration;
@@ -48,8 +48,10 @@ fn wait_for_event(cluster: &Cluster, text: &str) -> Result<()> {
     })
 }
 
+/// Also while a short-lived certificate is about to expire, which fails the command.
 fn failures(cluster: &Cluster) -> Result<Value> {
-    Ok(serde_json::from_str::<Value>(&cluster.isopod(&["status"], &["-o=json", "--timeout-seconds=20"])?)?["acmeFailures"].take())
+    let status = run(&mut cluster.isopod_command(&["status"], &["-o=json", "--timeout-seconds=20"]), None)?;
+    Ok(serde_json::from_str::<Value>(&status.out)?["acmeFailures"].take())
 }
 
 fn wait_for_another(pebble: &Pebble, address: std::net::Ipv4Addr, old: &str) -> Result<String> {
@@ -115,7 +117,47 @@ fn certificate_is_issued_once_the_ca_is_up_and_renewed_and_other_secrets_stay() 
     // A CA that has lost the account, and a host that leads elsewhere.
     drop(ca);
     let _ca = pebble.start(pebble.host.address, YEAR_SECONDS)?;
-    wait_for_event(&cluster, "the CA could not validate site.example.com")
+    wait_for_event(&cluster, "the CA could not validate site.example.com")?;
+    until("status fails for the certificate that was not renewed", TIMEOUT, || {
+        let status = run(&mut cluster.isopod_command(&["status"], &["--timeout-seconds=20"]), None)?;
+        ensure!(!status.ok && status.out.contains("(Secrets default/site): renew them"), "{status:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn failed_order_is_repeated_on_request_and_a_namespace_cannot_order_for_ever() -> Result<()> {
+    sandbox!();
+    let (cluster, pebble) = cluster_and_ca(14000, &[])?;
+    let wrong = pebble.start(pebble.host.address, YEAR_SECONDS)?;
+    kubectl(&cluster, &ingress("site", SITE))?;
+    let rejected = |old: &Value| {
+        until("an order is rejected", TIMEOUT, || {
+            let failure = failures(&cluster)?[0].clone();
+            ensure!(failure["cause"] == "rejected" && failure != *old, "{failure}");
+            Ok(failure)
+        })
+    };
+    let first = rejected(&Value::Null)?;
+    kubectl(&cluster, "annotate ingress site isopod.io/acme-retry=1")?;
+    // A retry by the clock would be the second in a row.
+    assert_eq!(rejected(&first)?["rejections"], 1);
+    drop(wrong);
+
+    let _ca = pebble.start(cluster.host.address, YEAR_SECONDS)?;
+    kubectl(&cluster, "-n=kube-system delete configmap isopod-acme")?;
+    for _ in 0..4 {
+        until("a certificate is issued", TIMEOUT, || kubectl(&cluster, "delete secret site"))?;
+    }
+    let reason = "its hosts were ordered 4 times within an hour";
+    wait_for_event(&cluster, reason)?;
+    until("status shows the wait", TIMEOUT, || {
+        let failures = failures(&cluster)?;
+        ensure!(failures[0]["message"] == reason, "{failures}");
+        Ok(())
+    })?;
+    kubectl(&cluster, "annotate --overwrite ingress site isopod.io/acme-retry=2")?;
+    until("a fifth certificate is issued", TIMEOUT, || kubectl(&cluster, "get secret site")).map(drop)
 }
 
 /// HAProxy in front of pebble adds what this version lacks: renewal information, or else a rate limit.

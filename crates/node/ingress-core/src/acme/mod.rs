@@ -3,6 +3,7 @@
 //! Every port answers the challenges of every order, and a CA remembers what it has validated. So the CA cannot tell one
 //! namespace from another, and only a namespace that owns a host on all ports, or is trusted there, gets its certificate.
 
+pub mod budget;
 pub mod schedule;
 
 use crate::claims::Claim;
@@ -11,6 +12,7 @@ use crate::item::{Item, Kind};
 use crate::ports::{Owner, Port};
 use crate::table::Builder;
 use crate::tls::Secret;
+use isopod_api::keys::ACME_RETRY;
 use k8s_openapi::api::core::v1::ObjectReference;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +20,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const TLS_ACME: &str = "kubernetes.io/tls-acme";
 /// An object with one of these has asked cert-manager.
 const ISSUERS: [&str; 2] = ["cert-manager.io/issuer", "cert-manager.io/cluster-issuer"];
+/// Let's Encrypt's limit on the names of a certificate.
+const HOSTS_MAX: usize = 100;
 
 /// A Secret that is to have a certificate.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,6 +30,8 @@ pub struct Request {
     pub hosts: BTreeSet<String>,
     /// The object that gets the events.
     pub object: ObjectReference,
+    /// Stands for the objects' [`ACME_RETRY`] annotations; zero without any.
+    pub retry: u32,
 }
 
 /// What the Ingresses and Gateways ask for.
@@ -78,8 +84,16 @@ impl Requests {
             }
             (Pattern::Exact(name), Some(secret)) => {
                 let request = self.secrets.entry((item.namespace().to_owned(), secret.to_owned()));
-                request.or_insert(Request { hosts: BTreeSet::new(), object }).hosts.insert(name.to_string());
-                return;
+                let new = || Request { hosts: BTreeSet::new(), object: object.clone(), retry: 0 };
+                let request = request.or_insert_with(new);
+                let retry =
+                    item.annotation(ACME_RETRY).map_or(0, |text| isopod_api::fnv::fnv32a(text.as_bytes()));
+                request.retry = request.retry.wrapping_add(retry);
+                if request.hosts.len() < HOSTS_MAX || request.hosts.contains(&name.to_string()) {
+                    request.hosts.insert(name.to_string());
+                    return;
+                }
+                "a certificate has at most 100 hosts"
             }
         };
         self.refusals.push((object, format!("No certificate is ordered for {host}: {why}")));

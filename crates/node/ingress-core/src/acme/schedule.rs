@@ -1,5 +1,6 @@
 //! When a certificate is renewed, and when a failed order is tried again.
 
+use super::Request;
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -9,6 +10,9 @@ use std::ops::Range;
 pub const FAILURES: &str = "isopod-acme";
 /// No `Retry-After` is believed beyond the week over which Let's Encrypt counts certificates.
 const RETRY_AFTER_MAX: SignedDuration = SignedDuration::from_hours(7 * 24);
+/// After this many rejections in a row, a host is tried once a day. Let's Encrypt pauses an account's orders for a host
+/// that keeps failing more often than that.
+const REJECTIONS_UNTIL_DAILY: u32 = 10;
 
 /// When to renew a certificate: after two thirds of its `life`, or in the `window` that the CA suggests (RFC 9773).
 /// `spread` picks a point in the window. A tenth of the life is always left for retries.
@@ -28,7 +32,7 @@ pub fn renewal(life: &Range<Timestamp>, window: Option<Range<Timestamp>>, spread
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Cause {
-    /// The CA or the API server did not answer. That counts against no limit.
+    /// The CA or the API server did not answer, or the order waits for its budget. That counts against no limit.
     Unavailable,
     /// The CA refused, or could not validate a host. Let's Encrypt allows five failed validations an hour.
     Rejected,
@@ -56,6 +60,9 @@ pub struct Failure {
     pub outages: u32,
     /// The time of the next attempt.
     pub retry_at: Timestamp,
+    /// The request's [`retry`](Request::retry) at the time.
+    #[serde(default)]
+    pub retry: u32,
 }
 
 impl Failure {
@@ -70,17 +77,19 @@ impl Failure {
             }
             Cause::Rejected | Cause::RateLimited => {
                 (self.rejections, self.outages) = (rejections.saturating_add(1), 0);
-                SignedDuration::from_mins(4_i64.pow(rejections.min(4)))
+                let is_daily = rejections >= REJECTIONS_UNTIL_DAILY;
+                SignedDuration::from_mins(if is_daily { 24 * 60 } else { 4_i64.pow(rejections.min(4)) })
             }
         };
         self.retry_at = now.saturating_add(own.max(asked.unwrap_or(own).min(RETRY_AFTER_MAX))).unwrap_or(now);
         self
     }
 
-    /// Whether it delays an order. Other hosts are a new attempt, unless the CA has asked for the pause.
+    /// Whether it delays an order. Other hosts and a user's retry are a new attempt, unless the CA has asked for the pause.
     #[must_use]
-    pub fn concerns(&self, hosts: &BTreeSet<String>, directory: &str) -> bool {
-        self.directory == directory && (self.hosts == *hosts || self.cause == Cause::RateLimited)
+    pub fn concerns(&self, request: &Request, directory: &str) -> bool {
+        let is_same = self.hosts == request.hosts && self.retry == request.retry;
+        self.directory == directory && (is_same || self.cause == Cause::RateLimited)
     }
 }
 
@@ -121,6 +130,7 @@ mod tests {
                     rejections: 0,
                     outages: 0,
                     retry_at: at(0),
+                    retry: 0,
                 };
                 let new = new.after(last.as_ref(), asked.map(SignedDuration::from_secs), at(0));
                 last.insert(new).retry_at.as_second()
@@ -129,11 +139,28 @@ mod tests {
         };
         let (rejected, down) = ((Cause::Rejected, None), (Cause::Unavailable, None));
         assert_eq!(delays(&[rejected; 6]), [60, 240, 960, 3840, 15_360, 15_360]);
+        assert_eq!(delays(&[rejected; 12])[9..], [15_360, 86_400, 86_400]);
         assert_eq!(delays(&[down; 9]), [5, 10, 20, 40, 80, 160, 320, 600, 600]);
         assert_eq!(delays(&[rejected, down, rejected]), [60, 5, 240]);
         assert_eq!(
             delays(&[7200, 1, i64::MAX].map(|asked| (Cause::RateLimited, Some(asked)))),
             [7200, 240, 604_800]
         );
+    }
+
+    #[test]
+    fn a_users_retry_ends_the_pause_unless_the_ca_has_asked_for_it() {
+        for (cause, retry, is_delayed) in
+            [("rejected", 0, true), ("rejected", 7, false), ("rateLimited", 7, true)]
+        {
+            // As a release without retries has stored it.
+            let stored = serde_json::json!({"secret": "a/b", "hosts": [], "directory": "ca", "message": "",
+                "cause": cause, "rejections": 1, "outages": 0, "retryAt": at(0)});
+            let request = Request { hosts: BTreeSet::new(), object: Default::default(), retry };
+            assert_eq!(
+                serde_json::from_value::<Failure>(stored).unwrap().concerns(&request, "ca"),
+                is_delayed
+            );
+        }
     }
 }

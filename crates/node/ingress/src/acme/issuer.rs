@@ -1,15 +1,19 @@
 //! The loop that keeps each requested Secret's certificate current, one order at a time.
+//!
+//! Namespaces take turns: a pass makes at most one attempt for each.
 
 use super::ca::Ca;
 use super::order::{self, Subject};
-use super::records::{Failures, Records};
+use super::records::{History, Records};
 use super::secret::{self, Content, Issued};
 use super::{Acme, Demand, Error, NAME};
 use isopod_api::error_chain::with_causes;
 use isopod_client::{Api, Clock, EventRecorder, EventType, SystemClock};
 use isopod_ingress_core::Secret as SecretName;
 use isopod_ingress_core::acme::Request;
+use isopod_ingress_core::acme::budget::Wait;
 use isopod_ingress_core::acme::schedule::{Cause, Failure, renewal};
+use isopod_rules::turns::namespace_of;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{ObjectReference, Secret};
 use kube::api::{ObjectMeta, PostParams};
@@ -27,8 +31,21 @@ const ASK_MIN: Duration = Duration::from_secs(60);
 const ASK_MAX: Duration = Duration::from_secs(6 * 3600);
 /// How often a Secret is read that the cache lacks because of its type.
 const RECHECK: Duration = Duration::from_secs(60);
+/// How often the issuer looks whether an administrator has deleted the record of failures, while it has any.
+const HISTORY_CHECK: Duration = Duration::from_secs(10);
+/// After this many outages in a row, the CA may be failing because of `replaces`, so the order goes without.
+const OUTAGES_WITH_REPLACES_MAX: u32 = 7;
 /// Limit on a message, which quotes the CA.
 const MESSAGE_CHARS_MAX: usize = 800;
+
+/// What becomes of a requested Secret.
+enum Outcome {
+    /// It needs attention again at this time.
+    Due(Timestamp),
+    /// It is someone else's.
+    Foreign,
+    Waiting(Wait),
+}
 
 /// When to renew the certificate that expires at `not_after`, and when to ask the CA about that.
 #[derive(Clone, Copy)]
@@ -43,7 +60,11 @@ struct Issuer {
     ca: Ca,
     records: Records,
     events: EventRecorder,
-    failures: Failures,
+    history: History,
+    /// Whether the ConfigMap has all of `history`.
+    is_stored: bool,
+    /// The namespaces that have had an attempt in this pass.
+    served: HashSet<String>,
     plans: HashMap<SecretName, Plan>,
     /// The refusals that were reported, by the object's UID.
     told: HashSet<(Option<String>, String)>,
@@ -56,17 +77,17 @@ fn after(delay: Duration) -> Timestamp {
 /// Never returns.
 pub(super) async fn run(acme: Acme, node: String, mut wanted: watch::Receiver<Demand>) {
     let records = Records::new(&acme.client);
-    let failures = loop {
+    let history = loop {
         sleep(SETTLE).await;
-        match records.failures().await {
-            Ok(failures) => break failures,
+        match records.history().await {
+            Ok(history) => break history.unwrap_or_default(),
             Err(error) => tracing::warn!(%error, "failed to read the failed ACME orders, retrying"),
         }
     };
     let events = EventRecorder::new(acme.client.clone(), NAME, &node).of(isopod_metrics::Target::Ingress);
     let (ca, client) = (Ca::new(&acme), acme.client);
-    let mut issuer =
-        Issuer { client, ca, records, events, failures, plans: HashMap::new(), told: HashSet::new() };
+    let (served, plans, told) = Default::default();
+    let mut issuer = Issuer { client, ca, records, events, history, is_stored: true, served, plans, told };
     loop {
         let current = wanted.borrow_and_update().clone();
         let next = issuer.pass(&current, &wanted).await;
@@ -74,15 +95,30 @@ pub(super) async fn run(acme: Acme, node: String, mut wanted: watch::Receiver<De
         tokio::select! {
             Ok(()) = wanted.changed() => sleep(SETTLE).await,
             () = sleep(pause) => {}
+            () = issuer.history_deleted() => {}
         }
     }
 }
 
 impl Issuer {
+    /// Returns once the record of failures has been deleted, which ends all pauses.
+    async fn history_deleted(&mut self) {
+        while !self.history.failures.is_empty() {
+            sleep(HISTORY_CHECK).await;
+            if !self.is_stored {
+                self.store_history().await;
+            } else if matches!(self.records.history().await, Ok(None)) {
+                return self.history = History::default();
+            }
+        }
+        std::future::pending().await
+    }
+
     /// Does what is due, and returns when more will be.
     async fn pass(&mut self, wanted: &Demand, latest: &watch::Receiver<Demand>) -> Timestamp {
         let (requests, mut next) = (&wanted.requests, after(SLEEP_MAX));
         let mut refusals = requests.refusals.clone();
+        self.served.clear();
         for (name, request) in &requests.secrets {
             // Earlier orders take time.
             if latest.borrow().requests.secrets.get(name) != Some(request) {
@@ -90,8 +126,13 @@ impl Issuer {
             }
             let cached = wanted.secrets.as_ref().and_then(|secrets| secrets.find(&name.0, &name.1));
             match self.keep(name, request, cached.as_deref()).await {
-                Some(due) => next = next.min(due),
-                None => {
+                Outcome::Due(due) => next = next.min(due),
+                Outcome::Waiting(Wait { until, reason }) => {
+                    let text = format!("The order for Secret {} waits until {until:.0}: {reason}", name.1);
+                    refusals.push((request.object.clone(), text));
+                    next = next.min(until);
+                }
+                Outcome::Foreign => {
                     let text =
                         format!("Secret {} is left as it is: its content was not issued by isopod", name.1);
                     refusals.push((request.object.clone(), text));
@@ -100,11 +141,14 @@ impl Issuer {
             }
         }
         self.report(refusals);
+        if !self.is_stored {
+            self.store_history().await;
+        }
         self.plans.retain(|name, _| requests.secrets.contains_key(name));
         let is_wanted = |key: &str| {
             key.split_once('/').is_some_and(|(a, b)| requests.secrets.contains_key(&(a.into(), b.into())))
         };
-        for key in self.failures.keys().filter(|key| !is_wanted(key)).cloned().collect::<Vec<_>>() {
+        for key in self.history.failures.keys().filter(|key| !is_wanted(key)).cloned().collect::<Vec<_>>() {
             self.record(&key, None).await;
             self.forget_order(&key).await;
         }
@@ -122,29 +166,50 @@ impl Issuer {
         }
     }
 
-    /// Orders a certificate if one is due. Returns when to look again, or `None` if the Secret is someone else's.
-    async fn keep(
-        &mut self,
-        name: &SecretName,
-        request: &Request,
-        cached: Option<&Secret>,
-    ) -> Option<Timestamp> {
-        let key = format!("{}/{}", name.0, name.1);
-        let due = self.due(name, secret::content(cached, &request.hosts, &self.ca.directory)).await;
+    /// Orders a certificate if one is due.
+    async fn keep(&mut self, name: &SecretName, request: &Request, cached: Option<&Secret>) -> Outcome {
+        let (key, directory) = (format!("{}/{}", name.0, name.1), self.ca.directory.clone());
+        let content = secret::content(cached, &request.hosts, &directory);
+        let is_renewal = matches!(content, Content::Current(_));
+        let due = self.due(name, content).await;
         if due.is_none_or(|due| due > SystemClock.now()) {
             self.record(&key, None).await;
-            return due;
+            return due.map_or(Outcome::Foreign, Outcome::Due);
         }
+        let now = SystemClock.now();
         let earlier =
-            self.failures.get(&key).filter(|failure| failure.concerns(&request.hosts, &self.ca.directory));
-        let earlier = earlier.cloned();
-        if let Some(failure) = earlier.as_ref().filter(|failure| failure.retry_at > SystemClock.now()) {
-            return Some(failure.retry_at);
+            self.history.failures.get(&key).filter(|failure| failure.concerns(request, &directory)).cloned();
+        if let Some(failure) = earlier.as_ref().filter(|failure| failure.retry_at > now) {
+            return Outcome::Due(failure.retry_at);
         }
-        let error = match self.issue(name, &key, request).await {
+        let last = self.history.failures.get(&key);
+        let retry = last.map_or(request.retry, |failure| failure.retry);
+        let wait = self.history.budget.wait(&name.0, &directory, &request.hosts, retry != request.retry, now);
+        if let Some(wait) = wait.filter(|_| !is_renewal) {
+            // For `isopod status`.
+            let failure = Failure {
+                secret: key.clone(),
+                hosts: request.hosts.clone(),
+                directory,
+                message: wait.reason.to_owned(),
+                cause: Cause::Unavailable,
+                rejections: earlier.map_or(0, |failure| failure.rejections),
+                outages: 0,
+                retry_at: wait.until,
+                retry,
+            };
+            self.is_stored &= last == Some(&failure);
+            self.history.failures.insert(key, failure);
+            return Outcome::Waiting(wait);
+        }
+        if self.served.contains(&name.0) {
+            return Outcome::Due(now);
+        }
+        let may_replace = earlier.as_ref().is_none_or(|failure| failure.outages < OUTAGES_WITH_REPLACES_MAX);
+        let error = match self.issue(name, &key, request, may_replace).await {
             Ok(due) => {
                 self.record(&key, None).await;
-                return due;
+                return due.map_or(Outcome::Foreign, Outcome::Due);
             }
             Err(error) => error,
         };
@@ -169,6 +234,7 @@ impl Issuer {
             rejections: 0,
             outages: 0,
             retry_at: now,
+            retry: request.retry,
         };
         let failure = failure.after(earlier.as_ref(), asked, now);
         let (retry_at, message) = (failure.retry_at, &failure.message);
@@ -179,7 +245,7 @@ impl Issuer {
         );
         self.events.event(request.object.clone(), EventType::Warning, "CertificateFailed", text);
         self.record(&key, Some(failure)).await;
-        Some(retry_at)
+        Outcome::Due(retry_at)
     }
 
     /// When a Secret needs attention. Asks the CA for renewal information if that is what is due.
@@ -225,6 +291,7 @@ impl Issuer {
         name: &SecretName,
         key: &str,
         request: &Request,
+        may_replace: bool,
     ) -> Result<Option<Timestamp>, Error> {
         let (secrets, directory) =
             (Api::<Secret>::namespaced(self.client.clone(), &name.0), self.ca.directory.clone());
@@ -235,17 +302,22 @@ impl Issuer {
         if due.is_none_or(|due| due > SystemClock.now()) {
             return Ok(due);
         }
-        let replaces = match content(found.as_ref()) {
-            Content::Current(issued) => issued.id,
-            _ => None,
+        self.served.insert(name.0.clone());
+        let (is_renewal, replaces) = match content(found.as_ref()) {
+            Content::Current(issued) => (true, issued.id.filter(|_| may_replace)),
+            _ => (false, None),
         };
         let account = self.ca.account(&self.records).await?;
-        let leaf = order::certificate(
-            &account,
-            &self.records,
-            Subject { secret: key, hosts: &request.hosts, replaces },
-        )
-        .await?;
+        let failed = self.history.failures.keys().map(String::as_str);
+        let supersedes = &Vec::from_iter(failed.filter(|other| namespace_of(other) == name.0));
+        let (subject, mut has_ordered) =
+            (Subject { secret: key, hosts: &request.hosts, replaces, supersedes }, false);
+        let leaf = order::certificate(&account, &self.records, subject, &mut has_ordered).await;
+        if has_ordered && !is_renewal {
+            self.history.budget.spend(&name.0, &directory, &request.hosts, SystemClock.now());
+            self.store_history().await;
+        }
+        let leaf = leaf?;
 
         let found = secrets.get_opt(&name.1).await?;
         if matches!(content(found.as_ref()), Content::Foreign) {
@@ -283,7 +355,7 @@ impl Issuer {
     }
 
     async fn forget_order(&self, key: &str) {
-        if let Err(error) = self.records.set_order(key, None).await {
+        if let Err(error) = self.records.set_order(key, None, &[]).await {
             tracing::warn!(secret = key, %error, "failed to remove a finished ACME order");
         }
     }
@@ -291,11 +363,17 @@ impl Issuer {
     /// Sets or clears a Secret's failure.
     async fn record(&mut self, key: &str, failure: Option<Failure>) {
         match failure {
-            Some(failure) => drop(self.failures.insert(key.to_owned(), failure)),
-            None if self.failures.remove(key).is_none() => return,
+            Some(failure) => drop(self.history.failures.insert(key.to_owned(), failure)),
+            None if self.history.failures.remove(key).is_none() => return,
             None => {}
         }
-        if let Err(error) = self.records.set_failures(&self.failures).await {
+        self.store_history().await;
+    }
+
+    async fn store_history(&mut self) {
+        let stored = self.records.set_history(&self.history).await;
+        self.is_stored = stored.is_ok();
+        if let Err(error) = stored {
             tracing::warn!(%error, "failed to record the failed ACME orders");
         }
     }

@@ -26,16 +26,20 @@ pub(super) struct Subject<'a> {
     pub(super) hosts: &'a BTreeSet<String>,
     /// The certificate that is renewed, which exempts the order from most limits.
     pub(super) replaces: Option<CertificateIdentifier<'static>>,
+    /// The namespace's other Secrets that may have an unfinished order. Only one is stored for each namespace.
+    pub(super) supersedes: &'a [&'a str],
 }
 
+/// Sets `has_ordered` if the CA has accepted a new order, whatever becomes of it.
 pub(super) async fn certificate(
     account: &Account,
     records: &Records,
     subject: Subject<'_>,
+    has_ordered: &mut bool,
 ) -> Result<Leaf, Error> {
     let (mut order, stored) = match resume(account, records, &subject).await? {
         Some(resumed) => resumed,
-        None => create(account, records, subject).await?,
+        None => create(account, records, subject).await.inspect(|_| *has_ordered = true)?,
     };
     if order.state().status == OrderStatus::Pending {
         let validated = validate(&mut order, records).await;
@@ -73,16 +77,21 @@ async fn create(
     records: &Records,
     subject: Subject<'_>,
 ) -> Result<(Order, StoredOrder), Error> {
-    let Subject { secret, hosts, replaces } = subject;
+    let Subject { secret, hosts, replaces, supersedes } = subject;
     let name = hosts.iter().find(|host| host.len() <= COMMON_NAME_BYTES_MAX).map_or("", String::as_str);
     let (request, key) = isopod_pki::certificate_request(&Identity::server(name, hosts.clone(), []))?;
     let identifiers: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
     let mut replacement = None;
     if let Some(old) = replaces {
         match account.new_order(&NewOrder::new(&identifiers).replaces(old)).await.map_err(Error::from) {
-            Err(error) if error.cause() == Cause::RateLimited => return Err(error),
-            // The CA may lack the extension, or know of another replacement or another account.
-            ordered => replacement = ordered.ok(),
+            Ok(order) => replacement = Some(order),
+            // The CA lacks the extension, or knows of another replacement or another account.
+            Err(Error::Ca(instant_acme::Error::Unsupported(_))) => {}
+            // The library's text for a CA that ignores the field.
+            Err(Error::Ca(instant_acme::Error::Other(error)))
+                if error.to_string().starts_with("replaces ") => {}
+            Err(error) if error.cause() == Cause::Rejected => {}
+            Err(error) => return Err(error),
         }
     }
     let order = match replacement {
@@ -91,7 +100,7 @@ async fn create(
     };
     let (url, account) = (order.url().to_owned(), account.id().to_owned());
     let stored = StoredOrder { url, account, hosts: hosts.clone(), request, key };
-    records.set_order(secret, Some(&stored)).await?;
+    records.set_order(secret, Some(&stored), supersedes).await?;
     Ok((order, stored))
 }
 

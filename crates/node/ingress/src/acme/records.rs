@@ -3,7 +3,7 @@
 //! | object | content |
 //! |---|---|
 //! | Secret `isopod-acme-account` | the account at each CA, and each unfinished order with its key |
-//! | ConfigMap `isopod-acme` | the last failure of each Secret, which `isopod status` shows |
+//! | ConfigMap `isopod-acme` | the last failure of each Secret, which `isopod status` shows, and the recent orders |
 //! | ConfigMap `isopod-acme-challenges` | the answers for the current order |
 
 use super::{NAME, NAMESPACE, challenges};
@@ -11,7 +11,9 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use isopod_client::Api;
 use isopod_client::api_error::has_code;
+use isopod_ingress_core::acme::budget::Budget;
 use isopod_ingress_core::acme::schedule::{FAILURES, Failure};
+use isopod_rules::turns::{by_turns, namespace_of};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use serde::de::DeserializeOwned;
@@ -20,6 +22,10 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 
 const ACCOUNTS: &str = "isopod-acme-account";
+/// The key of the [`Budget`] among the failures.
+const ORDERS: &str = "orders";
+/// Leaves room for that in a ConfigMap.
+const FAILURES_BYTES_MAX: usize = 768 << 10;
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredAccount {
@@ -38,8 +44,30 @@ pub(super) struct StoredOrder {
     pub(super) key: String,
 }
 
-/// Failures by `namespace/name` of their Secret.
-pub(super) type Failures = BTreeMap<String, Failure>;
+/// What delays orders.
+#[derive(Default)]
+pub(super) struct History {
+    /// By `namespace/name` of their Secret.
+    pub(super) failures: BTreeMap<String, Failure>,
+    pub(super) budget: Budget,
+}
+
+impl History {
+    /// The data of its ConfigMap. The failures that do not fit are those of the namespaces with the most.
+    fn data(&self) -> BTreeMap<String, String> {
+        let (mut data, mut bytes) =
+            (BTreeMap::from([(ORDERS.to_owned(), json!(self.budget).to_string())]), 0);
+        for (secret, failure) in by_turns(&self.failures, |(secret, _)| namespace_of(secret)) {
+            let (key, text) = (key("failure", secret), json!(failure).to_string());
+            bytes += key.len() + text.len();
+            if bytes > FAILURES_BYTES_MAX {
+                break;
+            }
+            data.insert(key, text);
+        }
+        data
+    }
+}
 
 pub(super) struct Records {
     secrets: Api<Secret>,
@@ -68,26 +96,38 @@ impl Records {
     }
 
     pub(super) async fn set_account(&self, directory: &str, account: &StoredAccount) -> kube::Result<()> {
-        self.set_private(&key("account", directory), Some(json!(account))).await
+        self.set_private([(key("account", directory), Some(json!(account)))].into()).await
     }
 
     pub(super) async fn order(&self, secret: &str) -> kube::Result<Option<StoredOrder>> {
         self.private(&key("order", secret)).await
     }
 
-    pub(super) async fn set_order(&self, secret: &str, order: Option<&StoredOrder>) -> kube::Result<()> {
-        self.set_private(&key("order", secret), order.map(|order| json!(order))).await
+    /// Stores a Secret's order, and removes those of the `superseded` Secrets.
+    pub(super) async fn set_order(
+        &self,
+        secret: &str,
+        order: Option<&StoredOrder>,
+        superseded: &[&str],
+    ) -> kube::Result<()> {
+        let removed = superseded.iter().map(|other| (key("order", other), None));
+        self.set_private(removed.chain([(key("order", secret), order.map(|order| json!(order)))]).collect())
+            .await
     }
 
-    pub(super) async fn failures(&self) -> kube::Result<Failures> {
-        let texts = self.maps.get_opt(FAILURES).await?.and_then(|map| map.data).unwrap_or_default();
+    /// `None` if the ConfigMap does not exist.
+    pub(super) async fn history(&self) -> kube::Result<Option<History>> {
+        let Some(map) = self.maps.get_opt(FAILURES).await? else { return Ok(None) };
+        let texts = map.data.unwrap_or_default();
         let failures = texts.values().filter_map(|text| serde_json::from_str::<Failure>(text).ok());
-        Ok(failures.map(|failure| (failure.secret.clone(), failure)).collect())
+        Ok(Some(History {
+            failures: failures.map(|failure| (failure.secret.clone(), failure)).collect(),
+            budget: texts.get(ORDERS).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default(),
+        }))
     }
 
-    pub(super) async fn set_failures(&self, failures: &Failures) -> kube::Result<()> {
-        let entry = |failure: &Failure| (key("failure", &failure.secret), json!(failure).to_string());
-        self.apply(FAILURES, failures.values().map(entry).collect()).await
+    pub(super) async fn set_history(&self, history: &History) -> kube::Result<()> {
+        self.apply(FAILURES, history.data()).await
     }
 
     /// Replaces the key authorizations, which are given by their tokens.
@@ -105,9 +145,11 @@ impl Records {
         Ok(data.and_then(|data| serde_json::from_slice(&data.0).ok()))
     }
 
-    async fn set_private(&self, key: &str, value: Option<serde_json::Value>) -> kube::Result<()> {
-        let patch =
-            Patch::Merge(json!({"data": {key: value.map(|value| STANDARD.encode(value.to_string()))}}));
+    async fn set_private(&self, values: BTreeMap<String, Option<serde_json::Value>>) -> kube::Result<()> {
+        let encode = |(key, value): (String, Option<serde_json::Value>)| {
+            (key, value.map(|value| STANDARD.encode(value.to_string())))
+        };
+        let patch = Patch::Merge(json!({"data": BTreeMap::from_iter(values.into_iter().map(encode))}));
         let params = PatchParams::default();
         match self.secrets.patch(ACCOUNTS, &params, &patch).await {
             Err(error) if has_code(&error, 404) => {
@@ -117,5 +159,22 @@ impl Records {
             }
             patched => patched.map(drop),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_of_one_namespace_leave_room_for_those_of_another() {
+        let failure = |secret: String| {
+            let failure = json!({"secret": secret, "hosts": [], "directory": "", "message": "x".repeat(800),
+                "cause": "rejected", "rejections": 1, "outages": 0, "retryAt": "2030-01-01T00:00:00Z"});
+            (secret, serde_json::from_value(failure).unwrap())
+        };
+        let secrets = (0..2000).map(|number| format!("a/{number}")).chain(["z/site".to_owned()]);
+        let data = History { failures: secrets.map(failure).collect(), ..History::default() }.data();
+        assert!(data.len() < 1000 && data.contains_key(&key("failure", "z/site")));
     }
 }
