@@ -1,6 +1,5 @@
 //! Resolves a Service port to its endpoint addresses.
 
-use crate::ports::Transport;
 use crate::table::{Backend, PortName};
 use isopod_rules::traffic::Activation;
 use k8s_openapi::api::core::v1::{Service, ServicePort};
@@ -33,13 +32,21 @@ fn external_name(service: &Service) -> Option<&str> {
     Some(spec.external_name.as_deref().unwrap_or_default())
 }
 
-fn find_port<'s>(service: &'s Service, port: &PortName, transport: Transport) -> Option<&'s ServicePort> {
-    let protocol = transport.to_string();
-    let ports = service.spec.as_ref()?.ports.iter().flatten();
-    ports.filter(|known| known.protocol.as_deref().unwrap_or("TCP") == protocol).find(|known| match port {
-        PortName::Number(number) => known.port == i32::from(*number),
-        PortName::Name(name) => known.name.as_ref() == Some(name),
-    })
+/// Unlike in ingress-nginx, a port's own number or name takes precedence over an earlier port's `targetPort`.
+fn find_port<'s>(service: &'s Service, backend: &Backend) -> Option<&'s ServicePort> {
+    let protocol = backend.transport.to_string();
+    let all = service.spec.as_ref()?.ports.iter().flatten();
+    let mut ports = all.filter(|known| known.protocol.as_deref().unwrap_or("TCP") == protocol);
+    let target = match &backend.port {
+        PortName::Number(number) => IntOrString::Int((*number).into()),
+        PortName::Name(name) => IntOrString::String(name.clone()),
+    };
+    let own = ports.clone().find(|known| match &target {
+        IntOrString::Int(number) => known.port == *number,
+        IntOrString::String(name) => known.name.as_ref() == Some(name),
+    });
+    let is_allowed = backend.is_target_port_allowed && external_name(service).is_none();
+    own.or_else(|| ports.find(|known| is_allowed && known.target_port.as_ref() == Some(&target)))
 }
 
 /// The port at an external name. As in ingress-nginx, it is the target port, and the Service need not declare it.
@@ -91,7 +98,7 @@ pub(crate) fn all_addresses(slices: &[Arc<EndpointSlice>], port: &ServicePort) -
 
 /// The ready endpoints of a backend or, if there are none, those that are terminating but still serving.
 pub fn endpoints<S: Borrow<EndpointSlice>>(service: &Service, slices: &[S], backend: &Backend) -> Endpoints {
-    let port = find_port(service, &backend.port, backend.transport);
+    let port = find_port(service, backend);
     let is_h2c = port.is_some_and(|port| port.app_protocol.as_deref() == Some("kubernetes.io/h2c"));
     let none = Endpoints { http2: backend.http2 || is_h2c, ..Endpoints::default() };
     if let Some(name) = external_name(service) {
@@ -116,6 +123,7 @@ pub fn endpoints<S: Borrow<EndpointSlice>>(service: &Service, slices: &[S], back
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ports::Transport;
     use serde_json::json;
 
     #[test]
@@ -178,7 +186,8 @@ mod tests {
     fn service_port_lookup_matches_the_protocol() {
         let ports = json!([{"name": "udp", "port": 53, "protocol": "UDP"}, {"name": "tcp", "port": 53}]);
         let service = serde_json::from_value(json!({"spec": {"ports": ports}})).unwrap();
-        let name = |transport| find_port(&service, &PortName::Number(53), transport)?.name.as_deref();
+        let backend = |transport| Backend { transport, ..Backend::new("d", "s", PortName::Number(53)) };
+        let name = |transport| find_port(&service, &backend(transport))?.name.as_deref();
         assert_eq!([Transport::Tcp, Transport::Udp].map(name), [Some("tcp"), Some("udp")]);
     }
 
@@ -196,6 +205,22 @@ mod tests {
         ] {
             let found = endpoints::<EndpointSlice>(&service, &[], &Backend::new("d", "s", port));
             assert_eq!(found.external, want.map(|port| ("example.com".to_owned(), port)));
+        }
+    }
+
+    #[test]
+    fn only_an_ingress_may_name_a_target_port() {
+        let ports = json!([{"name": "a", "port": 80, "targetPort": 8080}, {"name": "b", "port": 81, "targetPort": 82},
+            {"name": "c", "port": 82, "targetPort": "http"}]);
+        let service = serde_json::from_value(json!({"spec": {"ports": ports}})).unwrap();
+        for (port, is_target_port_allowed, want) in [
+            (PortName::Number(8080), true, Some("a")),
+            (PortName::Number(8080), false, None),
+            (PortName::Number(82), true, Some("c")),
+            (PortName::Name("http".into()), true, Some("c")),
+        ] {
+            let backend = Backend { is_target_port_allowed, ..Backend::new("d", "s", port) };
+            assert_eq!(find_port(&service, &backend).and_then(|port| port.name.as_deref()), want);
         }
     }
 }

@@ -14,16 +14,10 @@ const PREFIX: &str = "nginx.ingress.kubernetes.io/";
 /// ingress-nginx no longer reads this prefix, so it counts only where ignoring it could expose something.
 const LEGACY_PREFIX: &str = "ingress.kubernetes.io/";
 
-/// The annotations that say who is admitted. An empty one may come from a template whose variable was not set.
-const RESTRICTIONS: [&str; 7] = [
-    "allowlist-source-range",
-    "whitelist-source-range",
-    "denylist-source-range",
-    "auth-type",
-    "auth-secret",
-    "auth-url",
-    "auth-tls-secret",
-];
+/// The annotations that restrict on their own, and admit nobody when they are empty: a template's variable may not have
+/// been set. An empty `auth-type`, `auth-secret` or `auth-url` admits nobody only beside other settings of that login.
+const RESTRICTIONS: [&str; 4] =
+    ["allowlist-source-range", "whitelist-source-range", "denylist-source-range", "auth-tls-secret"];
 
 /// Whether an annotation is empty, as Helm charts leave optional ones, and so counts as absent.
 fn is_unset(key: &str, value: &str) -> bool {

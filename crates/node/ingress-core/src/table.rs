@@ -47,6 +47,8 @@ pub struct Backend {
     pub service: String,
     /// Its port.
     pub port: PortName,
+    /// Whether `port` may also be a `targetPort`, as ingress-nginx allows in an Ingress.
+    pub is_target_port_allowed: bool,
     /// The port's protocol.
     pub transport: Transport,
     /// Whether to use HTTP/2 regardless of the Service's `appProtocol`.
@@ -60,7 +62,15 @@ impl Backend {
     #[must_use]
     pub fn new(namespace: &str, service: &str, port: PortName) -> Self {
         let (namespace, service) = (namespace.to_owned(), service.to_owned());
-        Self { namespace, service, port, transport: Transport::Tcp, http2: false, tls: None }
+        Self {
+            namespace,
+            service,
+            port,
+            is_target_port_allowed: false,
+            transport: Transport::Tcp,
+            http2: false,
+            tls: None,
+        }
     }
 }
 

@@ -196,7 +196,11 @@ impl RuleInserter<'_> {
 
     fn backend(&mut self, service: &str, port: PortName) -> usize {
         let (http2, tls) = (self.settings.http2, self.settings.backend_tls.clone());
-        self.table.backend(Backend { http2, tls, ..Backend::new(self.ingress.namespace(), service, port) })
+        self.table.backend(Backend { http2, tls, ..self.plain_backend(service, port) })
+    }
+
+    fn plain_backend(&self, service: &str, port: PortName) -> Backend {
+        Backend { is_target_port_allowed: true, ..Backend::new(self.ingress.namespace(), service, port) }
     }
 
     fn canary(&mut self, location: &Location<'_>) -> Option<Arc<Canary>> {
@@ -221,7 +225,7 @@ impl RuleInserter<'_> {
         let Some((root, (service, port))) = root.and_then(|root| Some((root, root.service()?))) else {
             return self.report(Problem::Passthrough(host.to_string()));
         };
-        let backend = self.table.backend(Backend::new(self.ingress.namespace(), service, port));
+        let backend = self.table.backend(self.plain_backend(service, port));
         let (split, access) = (Arc::new(Split::one(backend)), self.access_to(&root));
         let stream = TlsStream { mode: TlsMode::Passthrough, split, access };
         self.table.stream(HTTPS, host, self.ingress.age(), true, stream);

@@ -295,6 +295,8 @@ fn every_value_without_effect_gets_an_event() {
 #[test]
 fn an_empty_optional_annotation_counts_as_absent() {
     let empty = [
+        "auth-url",
+        "auth-type",
         "auth-signin",
         "auth-method",
         "auth-realm",
@@ -308,7 +310,7 @@ fn an_empty_optional_annotation_counts_as_absent() {
     assert_eq!(objects.outcome().warnings, []);
     annotated(&[("auth-url", "http://auth/"), ("auth-signin", ""), ("satisfy", "")])
         .check(&[("a.com/app", "ask")]);
-    for name in ["auth-type", "auth-tls-secret", "denylist-source-range"] {
+    for name in ["auth-tls-secret", "denylist-source-range"] {
         annotated(&[(name, "")]).check(&[("a.com/app", "403")]);
     }
 }
