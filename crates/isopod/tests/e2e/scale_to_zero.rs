@@ -89,10 +89,24 @@ fn first_request_wakes_a_workload_by_cluster_ip_node_port_load_balancer_and_ingr
         }
     }
 
+    // A workload that is stopped in its sleep stays at zero.
+    sleeps(&cluster, "ported")?;
+    cluster.kubectl(&["scale", "deployment/ported", "--replicas=0"])?;
+    let reason = ".status.conditions[?(@.type=='ScaledToZero')].reason";
+    assert_eq!(field(&cluster, "hpa/ported", reason)?, "StoppedByUser");
+    is_refused(&cluster, &cluster_ip(&cluster, "ported")?)?;
+    has_replicas(&cluster, "ported", "0")?;
+
     // Without its HPA, the Service has no marker and refuses connections.
     sleeps(&cluster, "inner")?;
     cluster.kubectl(&["delete", "hpa", "inner"])?;
-    is_refused(&cluster, &ways[0].2)
+    is_refused(&cluster, &ways[0].2)?;
+
+    // A new HPA takes the sleeping workload over.
+    let [.., autoscaler] = sleeper::objects("inner", BUSYBOX, CONNECTIONS);
+    cluster.apply(&autoscaler.to_string())?;
+    cluster.kubectl(&["wait", "hpa/inner", "--for=condition=ScaledToZero", "--timeout=60s"])?;
+    until("a request wakes the workload", TIMEOUT, || wakes(&cluster.host, "inner", &ways[0].2))
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod eviction;
 mod finalize;
 pub(crate) mod projection;
 mod scale;
+mod sleeping;
 
 use std::sync::Arc;
 

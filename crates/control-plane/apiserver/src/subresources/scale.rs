@@ -78,8 +78,12 @@ pub(super) async fn serve(
     let options = WriteOptions::parse(&ctx.query, kind, apply)?;
     let manager = Manager { recorded: apply, ..Manager::of(ctx, &options) };
     let write = server.write(ctx, resource, &options, &manager);
+    // Whether the last attempt found no replicas.
+    let mut was_zero = false;
+    let is_zero = |scale: &Value| scale["spec"]["replicas"].as_i64().unwrap_or(0) == 0;
     let updated = if let Some((sent, problems)) = &sent {
         let mut change = |current: &Value| {
+            was_zero = is_zero(&scale_to_patch(resource, current));
             if let Patch::Apply(document) = sent {
                 let applied =
                     codec::decode(document, codec::MediaType::Yaml, schema, options.field_validation)
@@ -98,12 +102,16 @@ pub(super) async fn serve(
     } else {
         let scale = decode_kind(ctx, &bytes, media(ctx)?, schema, gvk, options.field_validation)?;
         let mut change = |current: &Value| {
+            was_zero = is_zero(&scale_to_patch(resource, current));
             write.check_uid(&scale, current)?;
             rescaled(resource, current, &scale, &info.name)
         };
         write.update(Part::Subresource, &mut change, None).await?
     };
     let scale = scale_of(resource, &updated.now.into_value())?;
+    if was_zero && is_zero(&scale) && !options.dry_run {
+        Box::pin(super::sleeping::pause_autoscalers(server, ctx, &resource.form.kind)).await?;
+    }
     ctx.audit_response(&scale);
     let scale = in_accepted_form(ctx, scale, &accept, included);
     Ok(respond::value_response(200, &scale, &accept, resource))

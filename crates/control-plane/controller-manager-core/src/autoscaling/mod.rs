@@ -36,6 +36,7 @@ use crate::plan::{Action, Event, Plan, Tail};
 pub use error::{MetricsError, ScaleSelectorError};
 pub use memory::Memory;
 pub use query::{MetricsQuery, MetricsRequest, MetricsResponse, Sample, Samples};
+pub use zero::is_stopped;
 
 use error::ComputeError;
 use memory::{LimitedReplicas, Range, limit};
@@ -213,10 +214,7 @@ impl Decision {
         let (spec, from) = (&autoscaler.spec, wanted(scale));
         let range = range(spec);
         memory.begin(from, now);
-        memory.is_scaled_to_zero &= from == 0;
-        if from != 0 {
-            decision.clear_scaled_to_zero();
-        }
+        decision.note_replicas(from, memory);
         let draining_since = memory.draining_since.take();
         decision.mark(seen.traffic, memory);
         let (to, reason, metrics) = if from == 0 && !zero::may_scale_up(autoscaler) {

@@ -1,7 +1,7 @@
 //! A pod's resource request, against which utilization is measured.
 
 use isopod_rules::pod::long_running;
-use isopod_rules::resources::requests;
+use isopod_rules::resources::{Kind, Options, without_overhead};
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 use super::replicas::milli;
@@ -19,12 +19,14 @@ pub(super) enum RequestError {
 }
 
 /// The request of a pod or of one container, in milli-units. A pod-level request takes precedence; without one, every
-/// container must have a request.
+/// container must have a request. Unlike upstream, neither counts the RuntimeClass's overhead, which no metric includes.
 pub(super) fn of_pod(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, RequestError> {
     let Some(spec) = &pod.spec else { return Ok(0) };
     let own = spec.resources.as_ref().and_then(|resources| resources.requests.as_ref());
     if container.is_none() && own.is_some_and(|requests| !requests.is_empty()) {
-        let request = requests(spec).get(resource).map(|amount| amount.milli_value());
+        let request = without_overhead(spec, Kind::Requests, &Options::default())
+            .get(resource)
+            .map(|amount| amount.milli_value());
         return request.ok_or_else(|| RequestError::PodLevel {
             resource: resource.to_owned(),
             pod: pod.name().to_owned(),
@@ -116,6 +118,6 @@ mod tests {
         assert_eq!(milli(&memory_alone([-1, -1], &[])), Err(missing.to_owned()));
         let mut sandboxed = pod(800, [100, 50], &[]);
         sandboxed.spec.as_mut().unwrap().overhead = isopod_api::object::typed(&json!({"cpu": "7m"})).unwrap();
-        assert_eq!(milli(&sandboxed), Ok(807));
+        assert_eq!(milli(&sandboxed), Ok(800));
     }
 }

@@ -2,14 +2,17 @@
 //!
 //! Scaling a workload to zero by hand pauses its HPA. The condition `ScaledToZero` tells that apart from a workload that
 //! the HPA scaled to zero, and must scale up again.
+//!
+//! Unlike upstream, the API server clears the condition when a user scales a sleeping workload to zero, and a new HPA on
+//! built-in metrics takes a workload at zero for a sleeping one.
 
 use isopod_api::release::Gate;
 use isopod_api::release::changes::controllers::SCALED_TO_ZERO_CONDITION;
-use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
+use isopod_rules::traffic::{SCALED_TO_ZERO, STOPPED_BY_USER};
+use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition};
 
+use super::traffic::BuiltInMetric;
 use super::{Decision, Memory, range};
-
-const SCALED_TO_ZERO: &str = "ScaledToZero";
 
 /// Whether the HPA has a metric that exists without pods.
 fn has_metric_without_pods(autoscaler: &HorizontalPodAutoscaler) -> bool {
@@ -28,13 +31,32 @@ pub(super) fn may_scale_up(autoscaler: &HorizontalPodAutoscaler) -> bool {
         return min == 0;
     }
     Gate::HPAScaleToZero.is_on()
-        && has_condition(autoscaler)
+        && (has_condition(autoscaler) || is_taking_over(autoscaler))
         && (min != 0 || has_metric_without_pods(autoscaler))
 }
 
+fn condition<'a>(
+    autoscaler: &'a HorizontalPodAutoscaler,
+    kind: &str,
+) -> Option<&'a HorizontalPodAutoscalerCondition> {
+    autoscaler.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)
+}
+
 fn has_condition(autoscaler: &HorizontalPodAutoscaler) -> bool {
-    let mut conditions = autoscaler.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == SCALED_TO_ZERO && condition.status == "True")
+    condition(autoscaler, SCALED_TO_ZERO).is_some_and(|condition| condition.status == "True")
+}
+
+/// Whether a user has scaled the workload to zero while it was asleep.
+pub fn is_stopped(autoscaler: &HorizontalPodAutoscaler) -> bool {
+    condition(autoscaler, SCALED_TO_ZERO)
+        .is_some_and(|condition| condition.reason.as_deref() == Some(STOPPED_BY_USER))
+}
+
+/// Whether the HPA wakes on traffic and has not seen its workload yet. The HPA that it replaces has taken its status along.
+fn is_taking_over(autoscaler: &HorizontalPodAutoscaler) -> bool {
+    range(&autoscaler.spec).min == 0
+        && BuiltInMetric::all(autoscaler).next().is_some()
+        && ["ScalingActive", SCALED_TO_ZERO].iter().all(|kind| condition(autoscaler, kind).is_none())
 }
 
 impl Decision {
@@ -47,10 +69,15 @@ impl Decision {
         self.set_scaled_to_zero(memory.is_scaled_to_zero);
     }
 
-    /// For a workload with replicas. If a user has scaled it up from zero, their next scaling to zero pauses the HPA.
-    pub(super) fn clear_scaled_to_zero(&mut self) {
-        if has_condition(&self.autoscaler) {
+    /// Brings the condition and the memory in line with the replicas at the start of a pass. If a user has scaled the
+    /// workload up from zero, their next scaling to zero pauses the HPA.
+    pub(super) fn note_replicas(&mut self, replicas: i32, memory: &mut Memory) {
+        let autoscaler = &self.autoscaler;
+        memory.is_scaled_to_zero &= replicas == 0 && !is_stopped(autoscaler);
+        if replicas != 0 && (has_condition(autoscaler) || is_stopped(autoscaler)) {
             self.set_scaled_to_zero(false);
+        } else if replicas == 0 && is_taking_over(autoscaler) {
+            self.set_scaled_to_zero(true);
         }
     }
 

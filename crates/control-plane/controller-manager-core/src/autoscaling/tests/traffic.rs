@@ -3,7 +3,7 @@
 use super::super::traffic::{BuiltInMetric, plan_markers};
 use super::*;
 use isopod_api::release::{Release, Selection};
-use isopod_rules::traffic::{Activation, Usage};
+use isopod_rules::traffic::{Activation, SCALED_TO_ZERO, STOPPED_BY_USER, Usage};
 use k8s_openapi::api::core::v1::Service;
 
 const ASLEEP: Markers = Markers::Set(Activation::Asleep);
@@ -113,6 +113,25 @@ fn workload_that_a_user_has_scaled_to_zero_stays_there() {
     workload.pass(1100, 1);
     workload.replicas = 0;
     assert_eq!(workload.pass(1101, 1), (0, Markers::None));
+}
+
+#[test]
+fn sleeping_workload_that_a_user_has_stopped_stays_at_zero_until_they_scale_it_up() {
+    let mut workload = Workload::asleep(Value::Null);
+    let conditions = workload.autoscaler.status.as_mut().unwrap().conditions.as_mut().unwrap();
+    let asleep = conditions.iter_mut().find(|condition| condition.type_ == SCALED_TO_ZERO).unwrap();
+    (asleep.status, asleep.reason) = ("False".to_owned(), Some(STOPPED_BY_USER.to_owned()));
+    assert_eq!([workload.pass(1100, 1), workload.pass(1101, 1)], [(0, Markers::None); 2]);
+    workload.replicas = 1;
+    assert_eq!(workload.pass(1102, 1), (1, AWAKE));
+    assert!(!is_stopped(&workload.autoscaler));
+}
+
+#[test]
+fn new_autoscaler_takes_over_a_sleeping_workload() {
+    let mut workload = Workload { replicas: 0, ..Workload::new(Value::Null) };
+    assert_eq!([workload.pass(0, 0), workload.pass(1, 0)], [(0, ASLEEP); 2]);
+    assert_eq!(workload.pass(2, 1), (1, AWAKE));
 }
 
 #[test]

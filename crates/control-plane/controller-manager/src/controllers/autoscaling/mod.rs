@@ -15,8 +15,8 @@ use isopod_api::selector::LabelSelector;
 use isopod_client::{Change, Informer, ObjectKey};
 use isopod_controller_manager_core::autoscaling::traffic::{BuiltInMetric, Markers, has_just_slept};
 use isopod_controller_manager_core::autoscaling::{
-    Decision, Memory, MetricsError, MetricsQuery, MetricsResponse, ObservedMetrics, Settings, selection,
-    wants_metrics,
+    Decision, Memory, MetricsError, MetricsQuery, MetricsResponse, ObservedMetrics, Settings, is_stopped,
+    selection, wants_metrics,
 };
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Action, ApiError, Plan, Target};
@@ -47,6 +47,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         // The controller's own status updates must not trigger another pass.
         if let Change::Updated { old, new } = change
             && old.spec == new.spec
+            && (is_stopped(old) || !is_stopped(new))
         {
             return;
         }
