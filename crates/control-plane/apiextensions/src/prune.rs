@@ -5,6 +5,7 @@
 use isopod_api::Value;
 
 use crate::structural::{Additional, Structural};
+use crate::validate::EXACT_INTEGER_MAX;
 
 /// The fields of every object, which its own schema does not describe.
 const META: [&str; 3] = ["apiVersion", "kind", "metadata"];
@@ -16,6 +17,31 @@ pub fn prune(value: &mut Value, schema: &Structural, at_root: bool) -> Vec<Strin
     pruner.prune(value, Some(schema), at_root, false);
     pruner.dropped.sort();
     pruner.dropped
+}
+
+/// Turns numbers such as `3.0` into integers. Go writes them so, and clients that decode into an integer need that.
+pub(crate) fn make_whole(value: &mut Value) {
+    // Looks first, so that shared parts are not copied.
+    match value {
+        _ if !has_whole_float(value) => {}
+        Value::Object(map) => map.retain(|_, field| {
+            make_whole(field);
+            true
+        }),
+        Value::Array(items) => items.iter_mut().for_each(make_whole),
+        number => *number = (number.as_f64().unwrap_or_default() as i64).into(),
+    }
+}
+
+fn has_whole_float(value: &Value) -> bool {
+    match value {
+        Value::Object(map) => map.values().any(has_whole_float),
+        Value::Array(items) => items.iter().any(has_whole_float),
+        Value::Number(number) if number.is_f64() => {
+            number.as_f64().is_some_and(|number| number.fract() == 0.0 && number.abs() <= EXACT_INTEGER_MAX)
+        }
+        _ => false,
+    }
 }
 
 struct Pruner {

@@ -203,6 +203,7 @@ impl Version {
     pub fn prune(&self, object: &mut Value) -> Result<Vec<String>, codec::DecodeError> {
         let Compiled { structural, has_embedded, .. } = self.compiled();
         let mut dropped = Vec::new();
+        prune::make_whole(object);
         if self.prunes {
             dropped = prune::prune(object, structural, true);
             prune::prune_nulls(object, Some(structural));
@@ -436,5 +437,13 @@ mod tests {
         let version = Version::new(&json!({"schema": {"openAPIV3Schema": schema}}));
         let mut object = json!({"a": {"metadata": {"x": 1}}, "b": 1});
         assert_eq!(version.prune(&mut object).unwrap(), ["b", "a.metadata.x"]);
+    }
+
+    #[test]
+    fn whole_numbers_lose_their_fraction() {
+        let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let mut object = json!({"a": [3.0, 2.5, {"b": -1.0}]});
+        Version::new(&json!({"schema": {"openAPIV3Schema": schema}})).prune(&mut object).unwrap();
+        assert_eq!(object.to_string(), r#"{"a":[3,2.5,{"b":-1}]}"#);
     }
 }

@@ -14,7 +14,7 @@ use crate::formats;
 use crate::structural::{Additional, Checks, Structural, Type};
 
 /// The largest integer up to which floats are exact.
-const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
+pub(crate) const EXACT_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// Validates a value at the path `at`. `old` is the old value on an update.
 pub fn validate(at: &Path, value: &Value, old: Option<&Value>, schema: &Structural) -> ErrorList {
