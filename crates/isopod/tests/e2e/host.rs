@@ -153,7 +153,8 @@ fn logs_volumes_and_network_namespaces_are_at_well_known_paths() -> Result<()> {
     let (roots, pattern) = (["/var/log", "/sys/fs/cgroup"], format!("*{uid}*"));
     ensure!(find(&roots, &pattern)?.lines().count() >= 2);
     cluster.kubectl(&["delete", "pod", "database", "--timeout=60s"])?;
-    until("nothing is left of the pod, in any cgroup hierarchy", MINUTE, || {
+    // Its logs stay for a minute.
+    until("nothing is left of the pod, in any cgroup hierarchy", 3 * MINUTE, || {
         let left = find(&roots, &pattern)? + &find(&["/var/log"], "database_*")?;
         ensure!(left.is_empty(), "{left}");
         Ok(())

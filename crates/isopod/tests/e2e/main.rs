@@ -59,6 +59,7 @@ mod metrics_targets;
 mod name_service;
 mod network;
 mod no_nftables;
+mod node_agents;
 mod nodes;
 mod operator;
 mod other_runtimes;

@@ -130,7 +130,7 @@ fn code_label(code: ResponseCode) -> &'static str {
 pub(crate) async fn serve(at: Option<SocketAddr>, shutdown: &CancellationToken) {
     register();
     let Some(at) = at else { return };
-    plain::serve(at, Arc::new(respond), Box::new(drop), shutdown.clone()).await;
+    plain::serve(at, Arc::new(|uri| respond(uri.path())), Box::new(drop), shutdown.clone()).await;
 }
 
 fn respond(path: &str) -> PlainResponse {

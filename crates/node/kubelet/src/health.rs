@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{StatusCode, Uri};
 use isopod_metrics::Target;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -65,30 +65,17 @@ impl Health {
         ]
     }
 
-    /// The response to `/healthz`, or to `/healthz/NAME`. Results are counted in `/metrics/slis`.
-    pub(crate) fn respond(&self, wanted: Option<&str>) -> (StatusCode, String) {
-        let (mut lines, mut has_failed) = (String::new(), false);
-        for (name, result) in self.results() {
-            if wanted.is_some_and(|wanted| wanted != name) {
-                continue;
-            }
-            Target::Kubelet.observe_check(name, "healthz", result.is_ok());
-            match result {
-                Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
-                Err(error) => {
-                    tracing::warn!(check = name, %error, "health check failed");
-                    lines.push_str(&format!("[-]{name} failed: reason withheld\n"));
-                    has_failed = true;
-                }
-            }
-        }
-        if lines.is_empty() {
-            (StatusCode::NOT_FOUND, "404 page not found".to_owned())
-        } else if has_failed {
-            (StatusCode::INTERNAL_SERVER_ERROR, lines + "healthz check failed")
-        } else {
-            (StatusCode::OK, "ok".to_owned())
-        }
+    /// The response to `/healthz`, or to `/healthz/NAME`.
+    pub(crate) fn respond(&self, uri: &Uri) -> (StatusCode, String) {
+        let passes = |(name, result): (&'static str, Result<(), HealthError>)| {
+            (
+                name,
+                result
+                    .inspect_err(|error| tracing::warn!(check = name, %error, "health check failed"))
+                    .is_ok(),
+            )
+        };
+        isopod_component_server::checks::respond(Target::Kubelet, uri, &self.results().map(passes))
     }
 }
 
@@ -106,10 +93,10 @@ mod tests {
         assert_eq!(health.check(), Ok(()));
         tokio::time::advance(STALL_MAX).await;
         assert_eq!(health.check(), Err(HealthError::Stalled));
-        let codes =
-            [None, Some("syncloop"), Some("ping"), Some("other")].map(|name| health.respond(name).0.as_u16());
+        let respond = |check: &str| health.respond(&format!("/healthz{check}").parse().unwrap());
+        let codes = ["", "/syncloop", "/ping", "/other"].map(|check| respond(check).0.as_u16());
         assert_eq!(codes, [500, 500, 200, 404]);
         health.record_pods_read();
-        assert_eq!(health.respond(None), (StatusCode::OK, "ok".to_owned()));
+        assert_eq!(respond(""), (StatusCode::OK, "ok".to_owned()));
     }
 }

@@ -1,8 +1,9 @@
 //! Lifecycle hooks: postStart and preStop.
 //!
 //! As upstream, an HTTP hook succeeds on any response status, and an HTTPS hook that reaches a plain HTTP server is
-//! retried over HTTP.
+//! retried over HTTP. Unlike upstream, a sleep ends when its container exits, as a command does.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_cri::v1;
@@ -11,6 +12,7 @@ use k8s_openapi::api::core::v1::{Container, HTTPGetAction, LifecycleHandler, Pod
 
 use crate::http_call::{self, Failure};
 use crate::kubelet::Kubelet;
+use crate::pods::PodShared;
 
 /// Why a lifecycle hook failed.
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +74,8 @@ pub(crate) async fn run(
             return Ok(());
         }
         if let Some(s) = &handler.sleep {
-            tokio::time::sleep(Duration::from_secs(s.seconds.max(0).unsigned_abs())).await;
+            let time = Duration::from_secs(s.seconds.max(0).unsigned_abs());
+            let _ = tokio::time::timeout(time, exited(kubelet, pod, container_id)).await;
             return Ok(());
         }
         Err(Error::InvalidHandler)
@@ -81,6 +84,16 @@ pub(crate) async fn run(
         Ok(result) => result,
         Err(_) => Err(Error::Timeout { seconds: limit.as_secs() }),
     }
+}
+
+/// Returns once the pod's worker has seen the container's exit.
+async fn exited(kubelet: &Kubelet, pod: &Pod, container_id: &str) {
+    let shared = kubelet.pods.get(pod.metadata.uid.as_deref().unwrap_or_default());
+    let has_exited = |pod: &Arc<PodShared>| {
+        pod.with_view(|view| view.observed.by_id(container_id).is_some_and(|c| c.exited()))
+    };
+    let mut changed = kubelet.pods.subscribe();
+    while !shared.as_ref().is_some_and(has_exited) && changed.changed().await.is_ok() {}
 }
 
 /// Runs an HTTP hook. Returns true if it fell back from HTTPS to HTTP.

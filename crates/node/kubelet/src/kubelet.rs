@@ -55,6 +55,7 @@ pub(crate) struct Kubelet {
     pub(crate) cgroups: Cgroups,
     pub(crate) gauges: Gauges,
     pub(crate) user_ranges: UserRanges,
+    pub(crate) retired_logs: crate::logs::retired::RetiredLogs,
     /// The Node as last written or seen.
     pub(crate) node: watch::Sender<Arc<Node>>,
     pub(crate) view: View,

@@ -77,7 +77,10 @@ fn namespaces(pod: &Pod, target_id: Option<String>, users: v1::UserNamespace) ->
     let s = spec::of(pod);
     let node = |on: Option<bool>, otherwise| if on == Some(true) { Node } else { otherwise };
     let shared = if s.share_process_namespace == Some(true) { Pod } else { Container };
-    let pid = if target_id.is_some() { Target } else { node(s.host_pid, shared) };
+    let pid = node(s.host_pid, shared);
+    // Where the containers share a PID namespace, the target need not be running.
+    let target_id = target_id.filter(|_| pid == Container);
+    let pid = if target_id.is_some() { Target } else { pid };
     v1::NamespaceOption {
         network: node(s.host_network, Pod) as i32,
         ipc: node(s.host_ipc, Pod) as i32,
@@ -312,5 +315,19 @@ mod tests {
         std::fs::create_dir_all(&counters).unwrap();
         std::fs::create_dir(dir.path().join("cpu1")).unwrap();
         assert_eq!(thermal_throttle(dir.path()), [counters.display().to_string()]);
+    }
+
+    #[test]
+    fn debug_target_counts_only_if_containers_have_their_own_pid_namespaces() {
+        use v1::NamespaceMode::{Node, Pod, Target};
+        for (field, mode, target) in
+            [("hostIPC", Target, "id"), ("shareProcessNamespace", Pod, ""), ("hostPID", Node, "")]
+        {
+            let pod =
+                isopod_api::object::typed(&isopod_api::json!({"spec": {"containers": [], field: true}}))
+                    .unwrap();
+            let options = namespaces(&pod, Some("id".to_owned()), v1::UserNamespace::default());
+            assert_eq!((options.pid(), options.target_id.as_str()), (mode, target), "{field}");
+        }
     }
 }

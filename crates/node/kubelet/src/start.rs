@@ -210,6 +210,7 @@ pub fn run(
                 cgroups,
                 gauges: Gauges::default(),
                 user_ranges,
+                retired_logs: Default::default(),
                 node,
                 view: node::view::View::default(),
                 disk_fault: None.into(),
@@ -245,7 +246,7 @@ pub fn run(
         background(&kubelet, &informers, on_pod_cidr, &mut tasks);
         if let Some(at) = kubelet.config.healthz {
             let checks = kubelet.config.health.clone();
-            let handler: plain::Handler = Arc::new(move |path| health(&checks, path));
+            let handler: plain::Handler = Arc::new(move |uri| health(&checks, uri));
             tasks.spawn(plain::serve(at, handler, Box::new(drop), kubelet.shutdown.clone()));
         }
         shutdown.cancelled().await;
@@ -269,13 +270,16 @@ async fn listen(config: &mut Config) -> Result<Option<TcpListener>, Error> {
 }
 
 /// Serves the unauthenticated health endpoints for tools on the node.
-fn health(checks: &Health, path: &str) -> plain::PlainResponse {
-    // Any other path is the name of no check.
-    let wanted = (path != "/healthz").then(|| path.strip_prefix("/healthz/").unwrap_or_default());
-    let (status, mut text) = checks.respond(wanted);
-    if !status.is_success() {
-        text.push('\n');
-    }
+fn health(checks: &Health, uri: &http::Uri) -> plain::PlainResponse {
+    let (status, text) = match uri.path().split('/').nth(1) {
+        Some("healthz") => checks.respond(uri),
+        _ => (
+            http::StatusCode::NOT_FOUND,
+            "404 page not found
+"
+            .to_owned(),
+        ),
+    };
     plain::answer(status.as_u16(), "text/plain; charset=utf-8", text)
 }
 
@@ -404,6 +408,7 @@ fn background(
     tasks.spawn(async move { k.placement.reconcile(&k.pods, &*k.runtime, k.config.placing.reconcile).await });
     tasks.spawn(image_gc::run(kubelet.images.clone(), kubelet.tracer.clone()));
     tasks.spawn(logs::rotate::run(kubelet.clone()));
+    tasks.spawn(logs::retired::run(kubelet.clone()));
     let k = kubelet.clone();
     tasks.spawn(async move {
         loop {

@@ -50,6 +50,7 @@ mod trees;
 mod uninterrupted;
 mod usage;
 mod userns;
+mod verbose;
 mod volumes;
 
 pub use checks::{Check, Level, checks};

@@ -116,8 +116,7 @@ impl RuntimeService for Runtime {
         let sandbox = self.inner.sandbox(&request.pod_sandbox_id)?;
         let mut info = BTreeMap::new();
         if request.verbose {
-            let record = sandbox.record.lock().clone();
-            info.insert("info".to_owned(), serde_json::to_string(&record).map_err(Error::internal)?);
+            info.insert("info".to_owned(), sandbox.verbose_info().to_string());
         }
         let containers_statuses =
             self.inner.containers_of(&sandbox.id).iter().map(|container| container.status()).collect();
@@ -214,8 +213,7 @@ impl RuntimeService for Runtime {
         let container = self.inner.container(&request.container_id)?;
         let mut info = BTreeMap::new();
         if request.verbose {
-            let record = container.record.lock().clone();
-            info.insert("info".to_owned(), serde_json::to_string(&record).map_err(Error::internal)?);
+            info.insert("info".to_owned(), container.verbose_info().to_string());
         }
         Ok(ContainerStatusResponse { status: Some(container.status()), info })
     }

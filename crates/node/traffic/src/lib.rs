@@ -8,5 +8,5 @@
 mod meter;
 mod reporter;
 
-pub use meter::{Active, HOLD_TIME_MAX, HoldPermit, Meter};
+pub use meter::{ALL_HELD_MAX, Active, HOLD_TIME_MAX, HoldPermit, Meter};
 pub use reporter::report;

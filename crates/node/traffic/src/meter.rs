@@ -1,6 +1,8 @@
 //! The counters of each Service. A process is at most one node, so they are global.
 
+use isopod_connection_limits::{Share, Shares};
 use isopod_rules::traffic::{Report, Usage};
+use isopod_rules::turns::namespace_of;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::SeqCst;
@@ -13,7 +15,10 @@ use tokio::sync::Notify;
 pub const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
 /// The connections that wait for one Service, so that one that never starts leaves room for the others.
 const HELD_MAX: u32 = 1024;
+/// The connections that wait for all Services together. A held packet takes about 1 KiB of kernel memory.
+pub const ALL_HELD_MAX: u32 = 8192;
 
+static HELD: LazyLock<Shares> = LazyLock::new(|| Shares::new(ALL_HELD_MAX as usize));
 static METERS: LazyLock<Mutex<HashMap<String, Arc<Meter>>>> = LazyLock::new(Mutex::default);
 /// Signals traffic to a Service that is not in the report.
 pub(crate) static NEWS: Notify = Notify::const_new();
@@ -21,6 +26,7 @@ pub(crate) static NEWS: Notify = Notify::const_new();
 /// The traffic of one Service on this node.
 #[derive(Debug, Default)]
 pub struct Meter {
+    namespace: String,
     open: AtomicU32,
     held: AtomicU32,
     /// Open connections that only the kernel sees.
@@ -38,7 +44,10 @@ pub struct Active(Arc<Meter>);
 
 /// A place among the connections that wait for a pod.
 #[derive(Debug)]
-pub struct HoldPermit(Arc<Meter>);
+pub struct HoldPermit {
+    meter: Arc<Meter>,
+    _share: Share,
+}
 
 impl Meter {
     /// The meter of a Service (`namespace/name`).
@@ -50,7 +59,9 @@ impl Meter {
         if meters.len() == meters.capacity() {
             meters.retain(|_, meter| meter.is_needed());
         }
-        meters.entry(service.to_owned()).or_default().clone()
+        let meter = Arc::new(Self { namespace: namespace_of(service).to_owned(), ..Self::default() });
+        meters.insert(service.to_owned(), meter.clone());
+        meter
     }
 
     fn is_needed(self: &Arc<Self>) -> bool {
@@ -78,9 +89,9 @@ impl Meter {
         self.connection()
     }
 
-    /// `None` if too many connections wait already.
+    /// `None` if too many connections wait already, for this Service or in its namespace.
     pub fn hold(self: &Arc<Self>) -> Option<HoldPermit> {
-        let held = HoldPermit(self.clone());
+        let held = HoldPermit { _share: HELD.take(&self.namespace)?, meter: self.clone() };
         (self.held.fetch_add(1, SeqCst) < HELD_MAX).then_some(held)
     }
 
@@ -114,7 +125,7 @@ impl Drop for Active {
 
 impl Drop for HoldPermit {
     fn drop(&mut self) {
-        self.0.held.fetch_sub(1, SeqCst);
+        self.meter.held.fetch_sub(1, SeqCst);
     }
 }
 
@@ -179,5 +190,13 @@ mod tests {
         assert_eq!(sample(PERIOD), report);
         assert_eq!(sample(PERIOD), Report::default());
         assert!(METERS.lock().is_empty());
+    }
+
+    #[test]
+    fn services_of_one_namespace_leave_room_to_hold_for_another() {
+        let hold = |service: &str| Meter::of(service).hold();
+        let all = (0..ALL_HELD_MAX).filter_map(|number| hold(&format!("crowd/s{}", number % 8)));
+        let held: Vec<HoldPermit> = all.collect();
+        assert!(held.len() <= ALL_HELD_MAX as usize / 2 && hold("quiet/web").is_some());
     }
 }

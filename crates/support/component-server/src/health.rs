@@ -161,9 +161,9 @@ impl Endpoint {
         }
         let not_found = || text(StatusCode::NOT_FOUND, "404 page not found\n");
         match path {
-            "/healthz" | "/livez" | "/readyz" | "/healthz/ping" | "/livez/ping" | "/readyz/ping" => {
-                self.target.observe_check("ping", path.split('/').nth(1).unwrap_or_default(), true);
-                text(StatusCode::OK, "ok")
+            _ if OPEN.iter().any(is_below) => {
+                let (status, body) = crate::checks::respond(self.target, request.uri(), &[("ping", true)]);
+                text(status, body)
             }
             "/metrics" => text(StatusCode::OK, self.target.render()),
             _ => {

@@ -4,6 +4,7 @@
 //! Invariants: if the API server is unreachable, only health endpoints are accessible; only hashes of tokens are
 //! cached.
 
+pub mod checks;
 mod delegated;
 mod health;
 mod introspection;

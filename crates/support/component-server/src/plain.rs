@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::Full;
-use hyper::{Request, Response, body::Incoming, service::service_fn};
+use hyper::{Request, Response, Uri, body::Incoming, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use isopod_connection_limits::ConnectionLimit;
 use isopod_http_connection::Tolerant;
@@ -23,8 +23,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// An HTTP response.
 pub type PlainResponse = Response<Full<Bytes>>;
 
-/// Maps a request path to a response.
-pub type Handler = Arc<dyn Fn(&str) -> PlainResponse + Send + Sync>;
+/// Maps a request's path and query to a response.
+pub type Handler = Arc<dyn Fn(&Uri) -> PlainResponse + Send + Sync>;
 
 /// Called with the error when the address cannot be bound.
 pub type OnBindError = Box<dyn FnOnce(io::Error) + Send>;
@@ -66,7 +66,7 @@ async fn accept(listener: TcpListener, handler: Handler, shutdown: CancellationT
         let (handler, shutdown) = (handler.clone(), shutdown.clone());
         tokio::spawn(async move {
             let service = service_fn(move |request: Request<Incoming>| {
-                let answer = handler(request.uri().path());
+                let answer = handler(request.uri());
                 async move { Ok::<_, std::convert::Infallible>(answer) }
             });
             let connection = hyper::server::conn::http1::Builder::new()
@@ -123,7 +123,7 @@ pub(crate) mod tests {
     async fn oldest_idle_connection_is_evicted_for_a_probe() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let handler: Handler = Arc::new(|_: &str| answer(200, "text/plain", "ok"));
+        let handler: Handler = Arc::new(|_: &Uri| answer(200, "text/plain", "ok"));
         tokio::spawn(accept(listener, handler, CancellationToken::new()));
         assert_oldest_is_evicted(address, CONNECTIONS_MAX).await;
     }

@@ -13,6 +13,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("keys of resource lists, Secrets and ConfigMaps", "cpu memory expiration kubeconfig since"),
     ("cgroup v1 controllers", "cpuset"),
     ("a container's OCI configuration", "cgroupsPath"),
+    ("containerd's verbose CRI status", "netNamespaceClosed pid processStatus runtimeSpec sandboxID"),
     ("kind's configuration, flags of `isopod cluster`", "nodes publish"),
     ("a misspelling in upstream's errors", "attachedRequired"),
     (

@@ -158,10 +158,6 @@ impl KubeletFile {
     fn new(mut own: FlagValues, given: &FlagValues, domain_location: String) -> Result<Self> {
         let has_tls = TLS.iter().any(|name| own.0.contains_key(*name));
         own.0.extend(TLS.iter().filter_map(|name| Some(((*name).to_owned(), given.0.get(*name)?.clone()))));
-        // Unlike a standalone kubelet, this one opens the port only on request.
-        if !own.0.contains_key("healthz-bind-address") {
-            own.0.entry("healthz-port".to_owned()).or_insert_with(|| vec!["0".into()]);
-        }
         let flags = ParsedFlags::<KubeletOnlyFlags>::parse(own.arguments())?.args;
         validate(&flags.tuning)?;
         Ok(Self {
@@ -209,7 +205,7 @@ mod tests {
         assert!(file.tls.is_some() && file.notes.is_empty(), "{file:?}");
         assert!(!format!("{:?}", flags.api.tls).contains("TLS13"), "the API server is not affected");
         let tuning = format!("{:?}", file.tuning);
-        assert!(tuning.contains("pod_max_pids: Some(99)") && tuning.contains("healthz_port: Some(0)"));
+        assert!(tuning.contains("pod_max_pids: Some(99)") && tuning.contains("healthz_port: Some(10248)"));
         Ok(())
     }
 

@@ -190,7 +190,7 @@ impl Tuning {
         if self.enable_system_log_handler == Some(false) {
             config.system_logs = SystemLogs::Disabled;
         }
-        let port = self.healthz_port.filter(|port| *port != 0);
+        let port = Some(self.healthz_port.unwrap_or(10248)).filter(|port| *port != 0);
         let address = self.healthz_bind_address.unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         config.healthz = port.map(|port| SocketAddr::new(address, port));
         self.host.apply(config)?;

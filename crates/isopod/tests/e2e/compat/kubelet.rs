@@ -22,6 +22,8 @@ pub(super) enum Kubelet {
 pub(super) struct Machine<'a> {
     cluster: &'a Cluster,
     pub(super) node: Node,
+    /// Further flags of the kubelet.
+    pub(super) flags: Vec<String>,
 }
 
 impl<'a> Machine<'a> {
@@ -31,9 +33,10 @@ impl<'a> Machine<'a> {
         config["staticPodPath"] = json!(file("manifests"));
         config["nodeStatusUpdateFrequency"] = json!("2s");
         config["syncFrequency"] = json!("2s");
+        config["volumeStatsAggPeriod"] = json!("2s");
         fs::write(file("kubelet.json"), config.to_string())?;
         fs::create_dir(file("manifests"))?;
-        Ok(Self { cluster, node })
+        Ok(Self { cluster, node, flags: Vec::new() })
     }
 
     /// Replaces the running kubelet, and waits until the new one has reported the node as Ready.
@@ -44,7 +47,7 @@ impl<'a> Machine<'a> {
             Kubelet::Isopod => (binary().to_owned(), Some("kubelet")),
         };
         let mut command = self.cluster.host.command(&program.to_string_lossy());
-        command.current_dir(&self.node.directory).args(subcommand);
+        command.current_dir(&self.node.directory).args(subcommand).args(&self.flags);
         command.args([
             "--config=kubelet.json",
             "--kubeconfig=kubelet.kubeconfig",

@@ -12,6 +12,7 @@ mod k3s;
 mod kubeadm;
 mod kubelet;
 mod manifests;
+mod node_view;
 mod prometheus;
 mod restic;
 mod restores;

@@ -7,7 +7,7 @@
 //!
 //! A pod's directory is in the data directory if `/var/log` is not writable, or if an earlier release created it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs;
 use std::io;
@@ -156,7 +156,11 @@ impl<'a> PodLogs<'a> {
         let wanted: BTreeMap<_, _> = containers.iter().map(|log| (log.link_name(), self.file(log))).collect();
         self.unlink_if(|name, target| {
             let is_own = directories.iter().any(|own| pod_directory(target) == Some(OsStr::new(own)));
-            is_own && wanted.get(name).is_none_or(|file| file != target)
+            // The links of a deleted pod go with its directory.
+            let is_retired = || {
+                target.exists() && wanted.values().all(|file| pod_directory(file) != pod_directory(target))
+            };
+            is_own && wanted.get(name).map_or_else(|| !is_retired(), |file| file != target)
         });
         containers.iter().for_each(|log| self.link(log));
     }
@@ -204,11 +208,25 @@ impl<'a> PodLogs<'a> {
 
     /// Removes a pod's logs and the symlinks to them.
     pub(crate) fn remove(self, directory: &str) -> io::Result<()> {
-        let own = self.own.join(directory);
-        if own.symlink_metadata().is_err() {
-            return Ok(());
+        self.remove_all(&[directory]).pop().map_or(Ok(()), |(_, error)| Err(error))
+    }
+
+    /// The same for many pods, with one pass over the symlinks. Returns the directories that could not be removed.
+    pub(crate) fn remove_all<'d>(self, directories: &[&'d str]) -> Vec<(&'d str, io::Error)> {
+        let is_own = |directory: &&str| self.own.join(directory).symlink_metadata().is_ok();
+        let own: BTreeSet<&str> = directories.iter().copied().filter(is_own).collect();
+        if !own.is_empty() {
+            self.unlink_if(|_, target| {
+                pod_directory(target).and_then(OsStr::to_str).is_some_and(|pod| own.contains(pod))
+            });
         }
-        self.unlink_if(|_, target| pod_directory(target) == Some(OsStr::new(directory)));
+        own.into_iter()
+            .filter_map(|directory| Some((directory, self.remove_files(directory).err()?)))
+            .collect()
+    }
+
+    fn remove_files(self, directory: &str) -> io::Result<()> {
+        let own = self.own.join(directory);
         self.unmount(directory)?;
         if let Some(path) = fs::read_link(&own).ok().filter(|path| path.ends_with(directory)) {
             isopod_dir_tree::remove(&path)?;
@@ -326,6 +344,16 @@ mod tests {
             assert_eq!(mounts::below(&machine.host.pod_logs).len(), usize::from(is_other_file_system));
             machine.check_published_and_remove();
         }
+    }
+
+    #[test]
+    fn a_restart_keeps_the_link_to_a_deleted_pods_log() {
+        let machine = Machine::new();
+        machine.logs().create("ns_p_1").unwrap();
+        machine.write();
+        machine.logs().link(&LOG);
+        machine.logs().publish(&[]);
+        machine.check_published_and_remove();
     }
 
     #[test]

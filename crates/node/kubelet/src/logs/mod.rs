@@ -3,6 +3,7 @@
 mod file;
 pub(crate) mod layout;
 pub(crate) mod read;
+pub(crate) mod retired;
 pub(crate) mod rotate;
 
 use std::borrow::Cow;

@@ -11,7 +11,6 @@ use isopod_backoff::Backoff;
 use isopod_cri::v1;
 use isopod_kubelet_core::terminate::MIN_GRACE_SECONDS;
 
-use crate::fs_error::FsError;
 use crate::kubelet::Kubelet;
 use crate::logs::layout::PodLogs;
 use crate::pods::PodShared;
@@ -111,22 +110,15 @@ async fn remove_sandbox(kubelet: &Kubelet, id: String) -> Result<(), isopod_cri:
     Ok(())
 }
 
-/// Removes the directory of a pod whose volumes are released, and its log directories.
+/// Removes the directory of a pod whose volumes are released, and retires its log directories.
 pub(super) async fn remove_files(
     kubelet: &Kubelet,
     uid: &str,
     logs: Vec<String>,
 ) -> Result<(), volumes::Error> {
-    let (config, dir) = (kubelet.config.clone(), kubelet.config.pod_dir(uid));
-    blocking::run(move || {
-        let mut removed = volumes::remove_pod_dir(&dir);
-        for name in &logs {
-            let result = PodLogs::of(&config).remove(name).map_err(FsError::remove(name.as_ref()));
-            removed = removed.and(result.map_err(volumes::Error::from));
-        }
-        removed
-    })
-    .await?;
+    kubelet.retired_logs.add(logs);
+    let dir = kubelet.config.pod_dir(uid);
+    blocking::run(move || volumes::remove_pod_dir(&dir)).await?;
     kubelet.user_ranges.release(uid);
     Ok(())
 }

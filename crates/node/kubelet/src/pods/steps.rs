@@ -226,6 +226,7 @@ async fn run_sandbox(
     runtime_handler: String,
 ) -> Result<(), CreateSandboxError> {
     let logs = PodName::of(pod).directory();
+    kubelet.retired_logs.remove_now(PodLogs::of(&kubelet.config), &logs);
     PodLogs::of(&kubelet.config).create(&logs).map_err(FsError::create(logs.as_ref()))?;
     sandbox_config::prepare_dns(kubelet, pod).await?;
     let config = Some(sandbox_config::make(kubelet, pod, attempt)?);
@@ -348,10 +349,13 @@ pub(crate) async fn remove_sandbox(kubelet: Arc<Kubelet>, id: String) -> StepRes
     StepResult::Other(Op::RemoveSandbox(id))
 }
 
-/// Removes an ended container and its logs.
-pub(crate) async fn remove_container(kubelet: Arc<Kubelet>, id: String) -> StepResult {
-    let status = v1::ContainerStatusRequest { container_id: id.clone(), verbose: false };
-    let log = kubelet.runtime.container_status(status).await.ok().and_then(|a| a.status).map(|s| s.log_path);
+/// Removes an ended container and, unless `keeps_log`, its logs.
+pub(crate) async fn remove_container(kubelet: Arc<Kubelet>, id: String, keeps_log: bool) -> StepResult {
+    let mut log = None;
+    if !keeps_log {
+        let status = v1::ContainerStatusRequest { container_id: id.clone(), verbose: false };
+        log = kubelet.runtime.container_status(status).await.ok().and_then(|a| a.status).map(|s| s.log_path);
+    }
     let request = v1::RemoveContainerRequest { container_id: id.clone() };
     match kubelet.runtime.remove_container(request).await {
         Err(error) if !error.is_not_found() => {

@@ -420,7 +420,9 @@ impl Worker {
                 self.spawn(op, steps::stop(kubelet, pod, stop));
             }
             Action::Remove { id } => {
-                self.spawn(Op::Remove(id.clone()), steps::remove_container(kubelet, id));
+                // The logs of a deleted pod are retired with its directory.
+                let keeps_log = self.memory.purge && !self.memory.reclaim;
+                self.spawn(Op::Remove(id.clone()), steps::remove_container(kubelet, id, keeps_log));
             }
             // A refresh that is still running could mount a volume again. Its end triggers the next plan.
             Action::Release if self.aborts.contains_key(&Op::Prepare) => self.memory.end(&Op::Release),
@@ -433,8 +435,7 @@ impl Worker {
         // The environment and the hosts file read the pod's IPs from the shared view.
         self.shared.view.write().observed = self.observed.clone();
         let target = security::target(&pod, Role::Ephemeral, &container);
-        let target_id =
-            target.and_then(|t| self.observed.latest(t)).filter(|o| o.running()).map(|o| o.id.clone());
+        let target_id = target.and_then(|t| self.observed.latest(t)).map(|o| o.id.clone());
         let sandbox_attempt = self.observed.latest_sandbox().map_or(0, |s| s.attempt);
         let l = Launch {
             container: container.clone(),

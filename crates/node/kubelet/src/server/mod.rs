@@ -267,8 +267,8 @@ async fn route(kubelet: &Arc<Kubelet>, path: &str, request: Request<Incoming>) -
             plain(StatusCode::METHOD_NOT_ALLOWED, "Debug endpoints are disabled.")
         }
         ["healthz"] | ["healthz", _] if get => {
-            let (status, text) = kubelet.config.health.respond(parts.get(1).copied());
-            plain(status, &text)
+            let (status, text) = kubelet.config.health.respond(request.uri());
+            response::answer(status, "text/plain; charset=utf-8", text.into())
         }
         ["metrics", "slis"] | ["statusz" | "flagz"] if get => introspect(kubelet, path, &request),
         ["pods"] if get => pods::all(kubelet),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::Response;
@@ -413,12 +413,14 @@ fn node(kubelet: &Kubelet, now: Timestamp, node_disk: &facts::Disk) -> Value {
     })
 }
 
+/// Read once: collectors take a new start time for a reset of the node's counters, and the kernel's moves with the clock.
 fn boot_time(now: Timestamp) -> String {
-    let uptime = fs::read_to_string("/proc/uptime").unwrap_or_default();
-    let seconds: f64 = uptime.split_whitespace().next().and_then(|s| s.parse().ok()).unwrap_or(0.0);
-    #[allow(clippy::cast_possible_truncation, reason = "uptimes are far below 2^63 seconds")]
-    let span = SignedDuration::from_secs(seconds as i64);
-    now.checked_sub(span).unwrap_or(now).to_string()
+    static BOOT_TIME: OnceLock<Timestamp> = OnceLock::new();
+    let read = || {
+        let stat = fs::read_to_string("/proc/stat").ok()?;
+        Timestamp::from_second(stat.lines().find_map(|line| line.strip_prefix("btime ")?.parse().ok())?).ok()
+    };
+    BOOT_TIME.get_or_init(|| read().unwrap_or(now)).to_string()
 }
 
 #[cfg(test)]
@@ -431,5 +433,10 @@ mod tests {
         let found = node_network(traffic::parse(table), Timestamp::UNIX_EPOCH);
         let eth0 = json!({"name": "eth0", "rxBytes": 1, "rxErrors": 2, "txBytes": 3, "txErrors": 4});
         assert_eq!((&found["name"], &found["interfaces"]), (&json!("eth0"), &json!([eth0])));
+    }
+
+    #[test]
+    fn boot_time_does_not_depend_on_the_time_of_the_request() {
+        assert_eq!(boot_time(Timestamp::UNIX_EPOCH), boot_time(Timestamp::MAX));
     }
 }

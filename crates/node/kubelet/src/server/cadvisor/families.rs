@@ -161,7 +161,7 @@ struct Writer<'a> {
 impl Writer<'_> {
     /// Starts a family, whose name gives its type and unit.
     fn family(&mut self, name: &str, help: &str) {
-        let is_counter = name.ends_with("_total") || name == "memory_failcnt";
+        let is_counter = name.ends_with("_total") && name != "fs_inodes_total" || name == "memory_failcnt";
         self.out.family(
             &format!("container_{name}"),
             if is_counter { Type::Counter } else { Type::Gauge },

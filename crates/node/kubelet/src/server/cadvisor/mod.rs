@@ -29,6 +29,9 @@ use crate::kubelet::Kubelet;
 use crate::node::{facts, machine};
 use families::Subject;
 
+/// The `image` of a pod's network series. Upstream's is the pause image, and scrapers drop series without one.
+const SANDBOX_IMAGE: &str = "pause";
+
 /// Read once, as cAdvisor does, because it takes several files for each CPU.
 static TOPOLOGY: LazyLock<Topology> =
     LazyLock::new(|| machine::read(Path::new("/sys/devices/system"), &facts::online_cpus()).topology);
@@ -112,7 +115,7 @@ fn add_pod(kubelet: &Kubelet, mut pod: PodUse, subjects: &mut Vec<Subject>) {
         let pid = scraped.sandbox.as_ref().filter(|(id, _)| id == sandbox).and_then(|(_, pid)| *pid);
         let pid = pid.or_else(|| containers.iter().find_map(|c| kubelet.cgroups.first_process(&c.group)));
         let interfaces = pid.map(traffic::of_process).unwrap_or_default();
-        subjects.push(Subject { interfaces, ..of("", &pod.group, "", sandbox) });
+        subjects.push(Subject { interfaces, ..of("", &pod.group, SANDBOX_IMAGE, sandbox) });
     }
     for c in containers {
         let Some(used) = c.used else { continue };

@@ -98,10 +98,11 @@ async fn sandbox_process(kubelet: &Kubelet, id: &str) -> Result<Option<u32>, iso
 fn process_in(info: &str) -> Option<u32> {
     #[derive(Deserialize)]
     struct Info {
-        #[serde(alias = "shim_pid")]
-        pid: u32,
+        pid: Option<u32>,
+        /// All that an earlier release of isopod's runtime has.
+        shim_pid: Option<u32>,
     }
-    serde_json::from_str::<Info>(info).ok().map(|info| info.pid).filter(|pid| *pid > 0)
+    serde_json::from_str::<Info>(info).ok().and_then(|info| info.pid.or(info.shim_pid)).filter(|pid| *pid > 0)
 }
 
 async fn writable_layer(kubelet: &Kubelet, id: &str) -> Option<WritableLayer> {

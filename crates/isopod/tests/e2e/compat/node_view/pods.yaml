@@ -1,0 +1,32 @@
+# One pod that runs, with probes, limits and volumes; one that has completed; and one that has failed.
+apiVersion: v1
+kind: Pod
+metadata: {name: running}
+spec:
+  terminationGracePeriodSeconds: 1
+  initContainers:
+  - {name: init, image: test.local/busybox:1, command: ["true"]}
+  containers:
+  - name: main
+    image: test.local/busybox:1
+    command: [sh, -c, "echo started; echo data > /data/file; exec sleep 3600"]
+    resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {cpu: 500m, memory: 64Mi}}
+    readinessProbe: {exec: {command: [test, -e, /data/file]}, periodSeconds: 1, timeoutSeconds: 30}
+    volumeMounts: [{name: data, mountPath: /data}]
+  volumes: [{name: data, emptyDir: {}}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: completed}
+spec:
+  restartPolicy: Never
+  containers:
+  - {name: main, image: test.local/busybox:1, command: [sh, -c, "echo done > /dev/termination-log"]}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: failed}
+spec:
+  restartPolicy: Never
+  containers:
+  - {name: main, image: test.local/busybox:1, command: [sh, -c, "exit 3"]}
