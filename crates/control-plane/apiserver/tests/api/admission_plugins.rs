@@ -286,7 +286,7 @@ fn aggregated_kinds_can_be_policy_parameters_and_blocked_owners() {
         let (admin, jane) = (Caller::new(&server), Caller::of(&server, "jane", &[]));
         let api_version = format!("{GROUP}/v1");
         for (resource, shown, mut reference) in [
-            ("secrets", "params.uri", json!({"name": "a:b"})),
+            ("secrets", "params.uri", json!({"name": "a:b?c"})),
             (
                 "podtemplates",
                 "params.kind + ' ' + params.metadata.name",
@@ -311,7 +311,7 @@ fn aggregated_kinds_can_be_policy_parameters_and_blocked_owners() {
         reason(&admin, SERVICE, "Passed").await;
         // A consistent list waits for the watch cache, from which the proxy reads the condition.
         admin.get("/apis/apiregistration.k8s.io/v1/apiservices").await;
-        let path = "got /apis/post.example.com/v1/namespaces/default/parcels/a%3Ab";
+        let path = "got /apis/post.example.com/v1/namespaces/default/parcels/a:b%3Fc";
         assert_refused(&post("secrets", named("a")).await, 422, path);
         let template = json!({"metadata": {"name": "a"}, "template": {"spec": pod("1")["spec"]}});
         assert_refused(&post("podtemplates", template).await, 422, "got Parcel small");
