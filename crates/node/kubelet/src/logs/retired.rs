@@ -84,4 +84,23 @@ mod tests {
         pass(2 * BATCH).await;
         assert_eq!(logs.directories(), pods[1..]);
     }
+
+    /// Needs root, as the kubelet does.
+    #[tokio::test(start_paused = true)]
+    async fn failed_removal_of_a_deleted_pods_logs_is_retried() {
+        let own = tempfile::tempdir().unwrap();
+        let (logs, retired) = (PodLogs { own: own.path(), host: None }, RetiredLogs::default());
+        let obstacle = own.path().join("ns_p_1/mounted");
+        std::fs::create_dir_all(&obstacle).unwrap();
+        crate::volumes::mounts::tmpfs(&obstacle, None).unwrap();
+        retired.add(logs.directories());
+        let pass = async || {
+            tokio::time::timeout(RETENTION + 2 * BATCH, retired.remove_when_due(logs)).await.unwrap_err()
+        };
+        pass().await;
+        let left = logs.directories();
+        crate::volumes::mounts::unmount_within(own.path()).unwrap();
+        pass().await;
+        assert_eq!((left.len(), logs.directories().len()), (1, 0));
+    }
 }

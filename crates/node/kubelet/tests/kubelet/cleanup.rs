@@ -67,28 +67,6 @@ async fn an_orphan_keeps_its_directory_until_its_sandbox_is_removed() {
     node.end().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn failed_removal_of_a_deleted_pods_logs_is_retried() {
-    let mut logs = std::path::PathBuf::new();
-    let node = Node::start_with(|config| logs.clone_from(&config.pod_log_dir)).await;
-    node.pod("p", json!({"containers": [{"name": "a", "image": "public:1"}]})).await;
-    node.until("p", "/status/phase", "Running").await;
-    let uid = node.pods().get("p").await.unwrap().metadata.uid.unwrap();
-    let logs = logs.join(format!("default_p_{uid}"));
-    let (obstacle, kind) = (logs.join("mounted"), Some("tmpfs"));
-    std::fs::create_dir(&obstacle).unwrap();
-    mount(kind, &obstacle, kind, MsFlags::empty(), None::<&str>).unwrap();
-    node.pods().delete("p", &kube::api::DeleteParams::default()).await.unwrap();
-    let is_gone = |path: std::path::PathBuf| async move {
-        if path.exists() { Err(format!("{} exists", path.display())) } else { Ok(()) }
-    };
-    let dir = node.dir.path().join("kubelet/pods").join(&uid);
-    node.eventually("the pod's directory is removed", || is_gone(dir.clone())).await;
-    nix::mount::umount2(&obstacle, nix::mount::MntFlags::MNT_DETACH).unwrap();
-    node.eventually("its logs are removed", || is_gone(logs.clone())).await;
-    node.end().await;
-}
-
 /// The fake runtime writes no logs, so they look deleted.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_deleted_log_is_reopened() {
