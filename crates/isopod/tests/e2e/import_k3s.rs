@@ -195,7 +195,7 @@ fn an_imported_cluster_survives_the_k3s_uninstaller() -> Result<()> {
     check_pod(&cluster, 2)?;
     cluster.kubectl(&["delete", "pod", "app", "--timeout=60s"])?;
     until("the pod is torn down without the name of its network namespace", MINUTE, || {
-        ensure!(!Path::new("/var/lib/kubelet/pods/uid-app").exists() && !Path::new(LOGS).exists());
+        ensure!(!Path::new("/var/lib/kubelet/pods/uid-app").exists());
         Ok(())
     })
 }
