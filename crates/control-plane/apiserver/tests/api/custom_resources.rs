@@ -47,10 +47,12 @@ async fn until(caller: &Caller, name: &str, done: impl Fn(&Value) -> bool) -> Va
     let request = http::Request::get(uri).body(kube::client::Body::empty()).unwrap();
     let mut events = caller.0.send(request).await.unwrap().into_body();
     let wait = async {
+        // Upstream's server may split an event over several frames.
+        let mut received = Vec::new();
         while let Some(frame) = events.frame().await {
-            let data = frame.unwrap().into_data().unwrap();
-            for line in data.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-                let event: Value = serde_json::from_slice(line).unwrap();
+            received.extend_from_slice(&frame.unwrap().into_data().unwrap());
+            while let Some(end) = received.iter().position(|byte| *byte == b'\n') {
+                let event: Value = serde_json::from_slice(received.drain(..=end).as_slice()).unwrap();
                 if done(&event) {
                     return event["object"].clone();
                 }
