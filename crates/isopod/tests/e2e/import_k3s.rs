@@ -197,5 +197,9 @@ fn an_imported_cluster_survives_the_k3s_uninstaller() -> Result<()> {
     until("the pod is torn down without the name of its network namespace", MINUTE, || {
         ensure!(!Path::new("/var/lib/kubelet/pods/uid-app").exists());
         Ok(())
+    })?;
+    until("its logs are removed once they have stayed for a minute", 3 * MINUTE, || {
+        ensure!(!Path::new(LOGS).exists());
+        Ok(())
     })
 }
