@@ -1,5 +1,7 @@
 //! Requests to a registry, without a socket.
 
+use std::fs;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +9,8 @@ use http::HeaderMap;
 use http_body_util::BodyExt;
 use isopod_client::{Clock, ManualClock, SystemClock};
 use isopod_http_connection::mounted::{Handler, full};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use serde_json::json;
 
 use crate::access::Caller;
@@ -31,7 +35,13 @@ fn digest(content: &str) -> Digest {
 
 impl Client {
     fn new() -> Self {
-        let (root, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::new(SystemClock.now())));
+        Self::new_in(&std::env::temp_dir(), |_| {})
+    }
+
+    fn new_in(parent: &Path, prepare: impl FnOnce(&Path)) -> Self {
+        let (root, clock) =
+            (tempfile::tempdir_in(parent).unwrap(), Arc::new(ManualClock::new(SystemClock.now())));
+        prepare(root.path());
         Self { registry: Registry::open(root.path(), clock.clone()).unwrap(), clock, root }
     }
 
@@ -83,7 +93,7 @@ impl Client {
     }
 
     fn blobs(&self) -> usize {
-        std::fs::read_dir(self.root.path().join("blobs")).unwrap().count()
+        fs::read_dir(self.root.path().join("blobs")).unwrap().count()
     }
 }
 
@@ -181,7 +191,7 @@ async fn damaged_record_keeps_every_blob() {
     let client = Client::new();
     client.push("a", "1", "one").await;
     let other = client.push("b", "1", "two").await;
-    std::fs::write(client.root.path().join("repositories/a.json"), "{").unwrap();
+    fs::write(client.root.path().join("repositories/a.json"), "{").unwrap();
     client.send(&format!("DELETE /v2/b/manifests/{other}"), "").await;
     assert_eq!(
         (client.send("PUT /v2/a/manifests/2", &manifest("one")).await.status, client.blobs()),
@@ -281,8 +291,7 @@ async fn record_that_is_too_large_only_shrinks() {
     let (client, app) = (Client::new(), Repository::parse("app").unwrap());
     let first = client.put(None, &referrer(&digest("subject"), "LARGE")).await;
     let path = client.registry.record_path(&app);
-    std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace("LARGE", &"x".repeat(16 << 20)))
-        .unwrap();
+    fs::write(&path, fs::read_to_string(&path).unwrap().replace("LARGE", &"x".repeat(16 << 20))).unwrap();
     let refused = client.send("PUT /v2/app/manifests/1", &index(&[])).await;
     assert!(refused.status == 403 && refused.body.contains("too many manifests"), "{}", refused.body);
     assert_eq!(client.send(&format!("DELETE /v2/app/manifests/{first}"), "").await.status, 202);
@@ -341,6 +350,39 @@ async fn prune_keeps_what_is_named_new_or_no_image() {
     assert_eq!(client.send(&format!("GET /v2/other/blobs/{}", digest("moved")), "").await.body, "moved");
 }
 
+/// Needs root.
+#[test]
+fn prune_frees_a_disk_that_has_no_byte_or_inode_left() {
+    let outer = tempfile::tempdir().unwrap();
+    let on_small_disk = |fill: fn(&Path)| {
+        // Only this thread and those that it starts see the mount.
+        unshare(CloneFlags::CLONE_NEWNS).unwrap();
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
+        let mut client = Client::new_in(outer.path(), |root| {
+            mount(Some("disk"), root, Some("tmpfs"), MsFlags::empty(), Some("size=1m,nr_inodes=64")).unwrap();
+        });
+        client.root.disable_cleanup(true);
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
+            let unused = client.push("app", "old", &"unused".repeat(10_000)).await;
+            let named = client.push("app", "new", "named").await;
+            client.clock.advance(DAY);
+            fill(client.root.path());
+            let used = [Target { repository: "app".into(), reference: "new".into() }].into();
+            let pruned = client.registry.prune(&Retention { used, ..Retention::default() }, false).unwrap();
+            assert!(pruned.bytes > 60_000, "{pruned:?}");
+            assert!(client.has("manifests", &named).await && !client.has("manifests", &unused).await);
+            fs::write(client.root.path().join("after"), [1; 40_000]).unwrap();
+        });
+    };
+    let fills: [fn(&Path); 2] = [
+        |root| assert!(fs::write(root.join("large"), vec![1; 2 << 20]).is_err()),
+        |root| assert!((0..64).any(|number| fs::write(root.join(number.to_string()), "").is_err())),
+    ];
+    for fill in fills {
+        std::thread::scope(|scope| scope.spawn(|| on_small_disk(fill)).join().unwrap());
+    }
+}
+
 #[tokio::test]
 async fn namespace_leaves_uploads_and_disk_space_for_the_others() {
     let client = Client::new();
@@ -357,7 +399,7 @@ async fn namespace_leaves_uploads_and_disk_space_for_the_others() {
 
     client.registry.begin_upload(&busy).unwrap();
     let first = client.registry.uploads_of(&busy).unwrap().remove(0);
-    (1..2048).for_each(|number| std::fs::write(format!("{}{number}", first.display()), "").unwrap());
+    (1..2048).for_each(|number| fs::write(format!("{}{number}", first.display()), "").unwrap());
     assert!(client.registry.begin_upload(&busy).is_err() && client.registry.begin_upload(&other).is_ok());
 
     let _receiving = Vec::from_iter(std::iter::from_fn(|| client.registry.manifests.take("busy")));
