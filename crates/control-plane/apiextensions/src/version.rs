@@ -217,6 +217,30 @@ impl Version {
         Ok(dropped)
     }
 
+    /// Prunes the object of a request. A replica count such as `1.0` stays a float, which validation refuses as upstream does.
+    pub fn prune_request(&self, object: &mut Value) -> Result<Vec<String>, codec::DecodeError> {
+        let paths = self.scale.iter().flat_map(|scale| [&scale.spec_replicas, &scale.status_replicas]);
+        let floats: Vec<_> = paths
+            .filter_map(|path| {
+                Some((
+                    path,
+                    at(object, path)
+                        .filter(|count| count.as_number().is_some_and(|count| count.is_f64()))?
+                        .clone(),
+                ))
+            })
+            .collect();
+        let dropped = self.prune(object)?;
+        for (path, float) in floats {
+            if let Some(count) =
+                path.iter().try_fold(&mut *object, |value, name| value.get_mut(name.as_str()))
+            {
+                *count = float;
+            }
+        }
+        Ok(dropped)
+    }
+
     /// Prunes an object that was accepted once. Embedded metadata that a later schema makes invalid is dropped field by
     /// field, so that the object can still be read and updated.
     pub fn prune_stored(&self, object: &mut Value) {
@@ -445,5 +469,21 @@ mod tests {
         let mut object = json!({"a": [3.0, 2.5, {"b": -1.0}]});
         Version::new(&json!({"schema": {"openAPIV3Schema": schema}})).prune(&mut object).unwrap();
         assert_eq!(object.to_string(), r#"{"a":[3,2.5,{"b":-1}]}"#);
+    }
+
+    #[test]
+    fn whole_float_is_no_replica_count_in_a_request() {
+        let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let scale = json!({"specReplicasPath": ".spec.replicas", "statusReplicasPath": ".status.replicas"});
+        let version =
+            Version::new(&json!({"schema": {"openAPIV3Schema": schema}, "subresources": {"scale": scale}}));
+        let errors = |object: &Value| {
+            version.validate(object, None, Part::Object, |_| Vec::new(), &mut Vec::new()).len()
+        };
+        let mut object = json!({"spec": {"replicas": 1.0, "size": 2.0}});
+        version.prune_request(&mut object).unwrap();
+        assert_eq!((errors(&object), object["spec"]["size"].to_string().as_str()), (1, "2"));
+        version.prune_stored(&mut object);
+        assert_eq!(errors(&object), 0);
     }
 }

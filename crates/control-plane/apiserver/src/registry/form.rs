@@ -228,7 +228,7 @@ impl Form {
     /// Prunes the fields that the CRD's schema does not declare.
     fn known(&self, mut decoded: Decoded, validation: FieldValidation) -> Result<Decoded, DecodeError> {
         let Some(version) = self.definition() else { return Ok(decoded) };
-        let dropped = version.prune(&mut decoded.value)?;
+        let dropped = version.prune_request(&mut decoded.value)?;
         if validation != FieldValidation::Ignore {
             // Upstream finds duplicates first.
             decoded.warnings.sort_by_key(|warning| warning.starts_with("unknown field"));
