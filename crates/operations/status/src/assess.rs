@@ -64,11 +64,7 @@ pub(super) fn assess(report: &mut Report, now: Timestamp) {
     }
     acme::assess(&report.acme_failures, now, &mut warnings);
     served_certificates::assess(&report.served_certificates, now, &mut problems, &mut warnings);
-    if report.registry.is_some_and(|registry| registry.available_bytes == 0) {
-        warnings.push(
-            "the registry has no room for pushes: run `isopod registry prune`, or free disk space".to_owned(),
-        );
-    }
+    crate::registry::assess(report, &mut warnings);
     addons(&report.addons, &mut warnings);
     report.healthy = problems.is_empty();
     (report.problems, report.warnings) = (problems, warnings);
@@ -336,5 +332,26 @@ mod tests {
         };
         assert!(found("Unauthorized").starts_with("this node's credentials do not work"));
         assert!(found("timed out").starts_with("no server returns this node"));
+    }
+
+    #[test]
+    fn registry_is_assessed_where_it_is_served() {
+        use crate::registry::RegistryServer;
+        let full = |server| {
+            problems_and_warnings(|report| {
+                report.registry = Some(isopod_registry::Usage { bytes: 1, available_bytes: 0 });
+                report.registry_server = Some(server);
+                report.nodes.push(NodeStatus {
+                    name: "a".into(),
+                    ready: false,
+                    pressure: Vec::new(),
+                    disk_fault: None,
+                });
+            })
+        };
+        assert!(full(RegistryServer::This).contains("no room"));
+        assert!(!full(RegistryServer::None).contains("registry"));
+        let elsewhere = full(RegistryServer::Other("a".into()));
+        assert!(elsewhere.contains("registry's server a is not ready") && !elsewhere.contains("no room"));
     }
 }

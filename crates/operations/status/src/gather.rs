@@ -7,7 +7,7 @@ use crate::report::{
     SnapshotStatus, VirtualIpStatus, VolumeStatus,
 };
 use crate::store::{StoreStatus, failure_of};
-use crate::{acme, assess, backups, local, served_certificates, snapshots, virtual_ips, volumes};
+use crate::{acme, assess, backups, local, registry, served_certificates, snapshots, virtual_ips, volumes};
 use anyhow::{Context, Result, anyhow};
 use futures::future::LocalBoxFuture;
 use isopod_cli::output::format_error;
@@ -71,8 +71,15 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
                 process.lost_files =
                     LostFiles::of(directories, &role, process.pid, report.network.traffic.is_some());
             }
-            let ClusterData { volumes, virtual_ips, snapshots, backups, acme_failures, served_certificates } =
-                data;
+            let ClusterData {
+                volumes,
+                virtual_ips,
+                snapshots,
+                backups,
+                acme_failures,
+                served_certificates,
+                registry_server,
+            } = data;
             report = Report {
                 volumes,
                 virtual_ips,
@@ -80,6 +87,7 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
                 backups,
                 acme_failures,
                 served_certificates,
+                registry_server,
                 ..report
             };
         }
@@ -97,6 +105,7 @@ struct ClusterData {
     backups: Option<BackupStatus>,
     acme_failures: Vec<Failure>,
     served_certificates: Vec<CertificateStatus>,
+    registry_server: Option<registry::RegistryServer>,
 }
 
 /// If the API server does not answer, that is reported as a problem of its own.
@@ -111,13 +120,14 @@ async fn data(data_dir: &Path, role: &Role, deadline: Instant) -> ClusterData {
         };
     }
     let Ok(client) = within(deadline, admin::admin_client(data_dir)).await else { return Default::default() };
-    let (volumes, virtual_ips, snapshots, backups, orders, served) = tokio::join!(
+    let (volumes, virtual_ips, snapshots, backups, orders, served, registry_server) = tokio::join!(
         volumes::of_cluster(&client, deadline),
         within(deadline, virtual_ips::gather(&client)),
         within(deadline, snapshots::gather(data_dir, Timestamp::now())),
         within(deadline, backups::gather(&client, Timestamp::now())),
         within(deadline, acme::gather(&client)),
         within(deadline, served_certificates::gather(&client)),
+        within(deadline, registry::gather(&client, data_dir)),
     );
     ClusterData {
         volumes: volumes.unwrap_or_else(unchecked),
@@ -126,6 +136,7 @@ async fn data(data_dir: &Path, role: &Role, deadline: Instant) -> ClusterData {
         backups: backups.unwrap_or_default(),
         acme_failures: orders.unwrap_or_default(),
         served_certificates: served.unwrap_or_default(),
+        registry_server: registry_server.ok(),
     }
 }
 

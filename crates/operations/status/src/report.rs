@@ -54,6 +54,9 @@ pub struct Report {
     /// `None` unless this server has the files of the built-in registry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) registry: Option<isopod_registry::Usage>,
+    /// `None` if the API server could not be asked.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) registry_server: Option<crate::registry::RegistryServer>,
 }
 
 /// What the remedies name, which depends on whether a service runs the process.

@@ -1,5 +1,6 @@
 //! The status as text: a line for each subject, then the problems. Its length does not grow with the cluster.
 
+use crate::registry::{RegistryServer, has_unserved_files};
 use crate::report::{NetworkStatus, ProcessRole, Report, VirtualIpStatus};
 use isopod_cli::output::{age, size};
 
@@ -59,11 +60,17 @@ pub fn render(report: &Report, verbose: bool) -> String {
         let gibibytes = disk.available_bytes as f64 / f64::from(1 << 30);
         lines.add("disk", &format!("{gibibytes:.1} GiB free ({}%)", disk.available_percent()));
     }
-    if let Some(registry) = &report.registry {
-        lines.add(
-            "registry",
-            &format!("{}, room for {} more", size(registry.bytes), size(registry.available_bytes)),
-        );
+    let elsewhere = match &report.registry_server {
+        Some(RegistryServer::Other(name)) => Some(format!("on {name}")),
+        _ => None,
+    };
+    let files = report.registry.map(|usage| match has_unserved_files(report) {
+        true => format!("{} on this server are not served", size(usage.bytes)),
+        false => format!("{}, room for {} more", size(usage.bytes), size(usage.available_bytes)),
+    });
+    let registry = Vec::from_iter(elsewhere.into_iter().chain(files));
+    if !registry.is_empty() {
+        lines.add("registry", &registry.join("; "));
     }
     if let Some(first) = report.certificates.first() {
         lines.add("certs", &format!("first expiry {} ({})", first.not_after.strftime("%F"), first.name));
