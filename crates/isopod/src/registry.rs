@@ -112,7 +112,8 @@ pub(crate) fn start(
                 );
             }
             (Some(bound), None) => {
-                bound.registry.record_moved_tags(client.clone());
+                let publishing = bound.registry.clone().publish_tags(client.clone());
+                tokio::spawn(stop.clone().run_until_cancelled_owned(publishing));
                 bound.serve(&clients, &stop);
             }
             (None, None) if before.registry.is_some() => {}

@@ -22,7 +22,7 @@ use crate::error::Error;
 use crate::names::{Digest, Reference, Repository};
 use crate::store::Record;
 use crate::uploads::{SILENCE_MAX, Upload};
-use crate::{NODE_PREFIX, Registry, manifest, moved_tags};
+use crate::{NODE_PREFIX, Registry, manifest};
 
 const DIGEST: &str = "docker-content-digest";
 const CHUNK_BYTES: usize = 128 << 10;
@@ -260,16 +260,16 @@ impl Request<'_> {
         self.store(repository, |store, name| Ok(Some(store.held_by(name)?))).await
     }
 
-    async fn record_move(&self, repository: &Repository, tag: &str, digest: &Digest) -> Result<(), Error> {
-        let (Some(client), own) = (self.registry.cluster.get(), tag.to_owned()) else { return Ok(()) };
+    /// Tells the cluster the tag's next build. If that fails, only a tag that is new may be pushed, since nodes would take
+    /// the former build of another for current.
+    async fn record_tag(&self, repository: &Repository, tag: &str, digest: &Digest) -> Result<(), Error> {
+        let Err(error) = self.registry.tags.record(repository, tag, digest).await else { return Ok(()) };
+        let tag = tag.to_owned();
         let read = move |store: &Registry, name: &Repository| {
-            Ok(store.read(name, |mut record| record.tags.remove(&own))?)
+            Ok(store.read(name, |mut record| record.tags.remove(&tag))?)
         };
-        if self.store(repository, read).await?.flatten().is_none() {
-            return Ok(());
-        }
-        let recorded = moved_tags::record(client.clone(), &repository.to_string(), tag, digest).await;
-        recorded.map_err(|error| Error::Unrecorded(Box::new(error)))
+        let former = self.store(repository, read).await?.flatten();
+        if former.is_some_and(|former| former != *digest) { Err(error) } else { Ok(()) }
     }
 
     async fn put_manifest(&self, repository: &Repository, reference: Reference, body: Body) -> Outcome {
@@ -277,14 +277,20 @@ impl Request<'_> {
         let read = tokio::time::timeout(SILENCE_MAX, read_limited(body)).await;
         let bytes = read.unwrap_or(Err(Error::ManifestInvalid("it did not arrive in time".to_owned())))?;
         let (kind, held) = (self.header(CONTENT_TYPE).map(str::to_owned), self.held(repository).await?);
+        let mut writing = None;
         if let Reference::Tag(tag) = &reference {
-            self.record_move(repository, tag, &Digest::of(&bytes[..], None)?).await?;
+            writing = Some(self.registry.tags.writing.lock().await);
+            self.record_tag(repository, tag, &Digest::of(&bytes[..], None)?).await?;
         }
         let add = move |store: &Registry, name: &Repository| {
             store.require_room(held, bytes.len() as u64)?;
             store.add_manifest(name, &reference, kind.as_deref(), &bytes)
         };
-        let (digest, subject) = self.store(repository, add).await?;
+        let added = self.store(repository, add).await;
+        if writing.take().is_some() && added.is_err() {
+            self.registry.tags.outdated.notify_one();
+        }
+        let (digest, subject) = added?;
         let response = created(repository, "manifests", &digest);
         empty(
             subject

@@ -1,63 +1,160 @@
-//! `kube-system/isopod-registry-tags`, from which nodes learn that their build of a tag is old while the registry is down.
+//! `kube-system/isopod-registry-tags`, from which nodes learn whether their build of a tag is current while the registry is
+//! down.
 //!
-//! A push that moves a tag first writes the new digest there. Tags share 4096 keys, so the ConfigMap stays small and forgets
-//! nothing. A collision only makes a node refuse a build that is current.
+//! The ConfigMap maps a hash of each tag to the end of its digest, and a tag without an entry has no current build. A push
+//! writes its entry first. The whole table is derived from the records at each start, so it follows a restore of the store
+//! and a replacement of the registry.
 
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use futures::future::BoxFuture;
 use isopod_client::Api;
 use isopod_client::api_error::has_code;
+use isopod_rules::turns::by_turns;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{ObjectMeta, Patch, PatchParams, PostParams};
 use serde_json::json;
+use tokio::sync::{Mutex, Notify};
+use tokio::time::timeout;
 
-use crate::names::Digest;
+use crate::error::Error;
+use crate::names::{Digest, Repository};
+use crate::store::{Record, Registry};
 
 const NAME: &str = "isopod-registry-tags";
-const KEY_DIGITS: usize = 3;
-const VALUE_DIGITS: usize = 16;
+/// Of a key and of a value.
+const DIGITS: usize = 16;
+/// The tags that a rebuild keeps. Each push stores the whole ConfigMap, which then has 144 KiB.
+const TAGS_KEPT: usize = 4096;
+/// The entries at which pushes cause a rebuild.
+const TAGS_MAX: usize = 5120;
+/// How long the API server may hold up pushes.
+const API_TIME_MAX: Duration = Duration::from_secs(10);
+/// The least time between two rebuilds, each of which reads all records.
+const REBUILD_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What keeps the ConfigMap equal to the records.
+#[derive(Default)]
+pub(crate) struct CurrentTags {
+    client: OnceLock<kube::Client>,
+    /// Held from the write of an entry to that of the record, and during a rebuild.
+    pub(crate) writing: Mutex<()>,
+    /// The ConfigMap may differ from the records.
+    pub(crate) outdated: Notify,
+}
 
 fn maps(client: kube::Client) -> Api<ConfigMap> {
     Api::namespaced(client, "kube-system")
 }
 
-fn last(digits: usize, digest: &str) -> String {
-    digest.get(digest.len().saturating_sub(digits)..).unwrap_or_default().to_owned()
+fn end_of(digest: &str) -> String {
+    digest.get(digest.len().saturating_sub(DIGITS)..).unwrap_or_default().to_owned()
 }
 
 fn key(repository: &str, tag: &str) -> String {
     let hash = Digest::of(format!("{repository}:{tag}").as_bytes(), None);
-    hash.map(|hash| last(KEY_DIGITS, &hash.to_string())).unwrap_or_default()
+    hash.map(|hash| end_of(&hash.to_string())).unwrap_or_default()
 }
 
-pub(crate) async fn record(
-    client: kube::Client,
-    repository: &str,
-    tag: &str,
-    digest: &Digest,
-) -> kube::Result<()> {
-    let (maps, params) = (maps(client), PatchParams::default());
-    let patch =
-        Patch::Merge(json!({"data": {key(repository, tag): last(VALUE_DIGITS, &digest.to_string())}}));
-    match maps.patch(NAME, &params, &patch).await {
-        Err(error) if has_code(&error, 404) => {}
-        patched => return patched.map(drop),
-    }
-    let metadata = ObjectMeta { name: Some(NAME.to_owned()), ..ObjectMeta::default() };
-    match maps.create(&PostParams::default(), &ConfigMap { metadata, ..ConfigMap::default() }).await {
-        Err(error) if !has_code(&error, 409) => Err(error),
-        _ => maps.patch(NAME, &params, &patch).await.map(drop),
+impl CurrentTags {
+    /// Writes the entry of a tag that is about to be pushed.
+    pub(crate) async fn record(
+        &self,
+        repository: &Repository,
+        tag: &str,
+        digest: &Digest,
+    ) -> Result<(), Error> {
+        let Some(client) = self.client.get() else { return Ok(()) };
+        let entry = json!({"data": {key(&repository.to_string(), tag): end_of(&digest.to_string())}});
+        let (maps, params, patch) = (maps(client.clone()), PatchParams::default(), Patch::Merge(entry));
+        let patched = timeout(API_TIME_MAX, maps.patch(NAME, &params, &patch)).await;
+        let outcome = match patched {
+            Ok(Ok(map)) if map.data.as_ref().map_or(0, BTreeMap::len) <= TAGS_MAX => return Ok(()),
+            Ok(Err(error)) if !has_code(&error, 404) => Err(Error::Unrecorded(error.into())),
+            Ok(_) => Ok(()),
+            Err(elapsed) => Err(Error::Unrecorded(elapsed.into())),
+        };
+        self.outdated.notify_one();
+        outcome
     }
 }
 
-/// Whether a push has moved the tag to another manifest than that with `digest`.
+impl Registry {
+    /// From now on, pushes write the ConfigMap. The future, which never ends, rebuilds it now and when it is outdated.
+    pub fn publish_tags(self: Arc<Self>, client: kube::Client) -> BoxFuture<'static, ()> {
+        self.tags.client.get_or_init(|| client.clone());
+        Box::pin(async move {
+            loop {
+                let rebuilt = self.clone().rebuild_tags(&client).await;
+                if let Err(error) = &rebuilt {
+                    tracing::warn!(%error, "failed to publish the registry's tags, retrying");
+                }
+                tokio::time::sleep(REBUILD_INTERVAL).await;
+                if rebuilt.is_ok() {
+                    self.tags.outdated.notified().await;
+                }
+            }
+        })
+    }
+
+    async fn rebuild_tags(self: Arc<Self>, client: &kube::Client) -> io::Result<()> {
+        let (_writing, own) = (self.tags.writing.lock().await, self.clone());
+        let table = tokio::task::spawn_blocking(move || own.tag_table(TAGS_KEPT)).await??;
+        let (maps, params) = (maps(client.clone()), PostParams::default());
+        let write = async {
+            match maps.get_opt(NAME).await? {
+                Some(map) if map.data.clone().unwrap_or_default() == table => Ok(map),
+                Some(map) => maps.replace(NAME, &params, &ConfigMap { data: Some(table), ..map }).await,
+                None => {
+                    let metadata = ObjectMeta { name: Some(NAME.to_owned()), ..ObjectMeta::default() };
+                    maps.create(&params, &ConfigMap { metadata, data: Some(table), ..ConfigMap::default() })
+                        .await
+                }
+            }
+        };
+        timeout(API_TIME_MAX, write).await?.map(drop).map_err(io::Error::other)
+    }
+
+    /// The entries of at most `limit` tags. Namespaces take turns, and within one its repositories, newest tag first.
+    /// A damaged record contributes none. It blocks.
+    pub(crate) fn tag_table(&self, limit: usize) -> io::Result<BTreeMap<String, String>> {
+        let (repositories, mut all) = (self.repositories()?, Vec::new());
+        for repository in &repositories {
+            let newest = |record: Record| {
+                let mut tags = Vec::from_iter(&record.tags);
+                tags.sort_by_cached_key(|(_, digest)| std::cmp::Reverse(self.pushed_micros(&record, digest)));
+                let entry = |(tag, digest): (&String, &Digest)| {
+                    (key(&repository.to_string(), tag), end_of(&digest.to_string()))
+                };
+                Vec::from_iter(tags.into_iter().take(limit).map(entry))
+            };
+            let entries = self.read(repository, newest).ok().flatten().unwrap_or_default();
+            all.extend(entries.into_iter().enumerate().map(|(rank, entry)| (rank, repository, entry)));
+        }
+        all.sort_by_key(|(rank, ..)| *rank);
+        let all = by_turns(all, |&(_, repository, _)| repository.namespace());
+        Ok(all.into_iter().take(limit).map(|(.., entry)| entry).collect())
+    }
+}
+
+/// Whether the registry last had the manifest with `digest` under the tag. A registry that publishes no tags, as that
+/// of an earlier release, is assumed to.
 ///
 /// # Errors
 /// The request fails.
-pub async fn has_tag_moved(
+pub async fn is_tag_current(
     client: kube::Client,
     repository: &str,
     tag: &str,
     digest: &str,
 ) -> kube::Result<bool> {
-    let moved = maps(client).get_opt(NAME).await?.and_then(|map| map.data).unwrap_or_default();
-    Ok(moved.get(&key(repository, tag)).is_some_and(|current| *current != last(VALUE_DIGITS, digest)))
+    let Some(map) = maps(client).get_opt(NAME).await? else { return Ok(true) };
+    Ok(is_in(&map.data.unwrap_or_default(), repository, tag, digest))
+}
+
+pub(crate) fn is_in(table: &BTreeMap<String, String>, repository: &str, tag: &str, digest: &str) -> bool {
+    table.get(&key(repository, tag)) == Some(&end_of(digest))
 }

@@ -44,7 +44,7 @@ pub(crate) enum Error {
     #[error("the API server cannot check the credentials")]
     Unavailable,
     #[error("failed to record the tag's new build in the cluster: {0}")]
-    Unrecorded(Box<kube::Error>),
+    Unrecorded(Box<dyn std::error::Error + Send + Sync>),
     #[error("failed to access the registry's storage: {0}")]
     Storage(#[from] io::Error),
 }

@@ -4,7 +4,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 
 use serde::Serialize;
 
@@ -184,13 +183,12 @@ impl Registry {
                 digest: digest.to_string(),
                 kind: if has_image { Kind::Image } else { Kind::Artifact },
                 bytes: self.bytes_of(&all),
-                // Each push writes the manifest's file.
-                pushed: self.blob_path(digest).metadata().map_or(0, |file| file.mtime()),
+                pushed: self.pushed_micros(record, digest) / 1_000_000,
                 is_used: !all.is_disjoint(&named),
             };
             entries.push((digest.clone(), entry));
         }
-        entries.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.pushed));
+        entries.sort_by_cached_key(|(digest, _)| std::cmp::Reverse(self.pushed_micros(record, digest)));
         entries
     }
 }

@@ -12,10 +12,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
-use std::sync::{Arc, OnceLock};
 
 use isopod_atomic_file::Options;
 use isopod_client::Clock;
@@ -23,6 +23,7 @@ use isopod_connection_limits::Shares;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::current_tags::CurrentTags;
 use crate::error::Error;
 use crate::manifest::Manifest;
 use crate::names::{Digest, Reference, Repository};
@@ -48,6 +49,9 @@ pub(crate) struct Record {
     pub(crate) blobs: BTreeMap<Digest, i64>,
     pub(crate) manifests: BTreeMap<Digest, Manifest>,
     pub(crate) tags: BTreeMap<String, Digest>,
+    /// When each manifest was last pushed, in microseconds since 1970. The first release neither writes nor keeps it.
+    #[serde(default)]
+    pushed_micros: BTreeMap<Digest, i64>,
 }
 
 /// The content of a registry.
@@ -59,8 +63,7 @@ pub struct Registry {
     /// Held while a request has a record in memory.
     reading: Mutex<()>,
     pub(crate) manifests: Shares,
-    /// Writes the [moved tags](crate::moved_tags).
-    pub(crate) cluster: OnceLock<kube::Client>,
+    pub(crate) tags: CurrentTags,
 }
 
 impl std::fmt::Debug for Registry {
@@ -91,13 +94,19 @@ impl Registry {
             swept,
             reading: Mutex::default(),
             manifests,
-            cluster: OnceLock::new(),
+            tags: CurrentTags::default(),
         }))
     }
 
-    /// From now on, a push that moves a tag succeeds only once the cluster has recorded that.
-    pub fn record_moved_tags(&self, client: kube::Client) {
-        self.cluster.get_or_init(|| client);
+    /// When a manifest was last pushed to the repository. Without a time in the record, it is that of the manifest's file.
+    pub(crate) fn pushed_micros(&self, record: &Record, digest: &Digest) -> i64 {
+        let modified = || {
+            self.blob_path(digest)
+                .metadata()
+                .ok()
+                .map(|file| file.mtime() * 1_000_000 + file.mtime_nsec() / 1000)
+        };
+        record.pushed_micros.get(digest).copied().or_else(modified).unwrap_or_default()
     }
 
     pub(crate) fn now(&self) -> i64 {
@@ -141,7 +150,10 @@ impl Registry {
     }
 
     pub(crate) fn save(&self, repository: &Repository, record: Record) -> Result<(), Error> {
-        let (path, json) = (self.record_path(repository), Record { format: FORMAT, ..record });
+        let times =
+            record.manifests.keys().map(|digest| (digest.clone(), self.pushed_micros(&record, digest)));
+        let (path, pushed_micros) = (self.record_path(repository), times.collect());
+        let json = Record { format: FORMAT, pushed_micros, ..record };
         let json = serde_json::to_vec(&json).map_err(io::Error::from)?;
         // One that an earlier release let grow can still shrink.
         if json.len() > RECORD_BYTES_MAX && path.metadata().map_or(true, |old| old.len() < json.len() as u64)
@@ -254,6 +266,9 @@ impl Registry {
             }
             isopod_atomic_file::write(&self.blob_path(&digest), bytes, Options::PRIVATE)?;
             record.manifests.insert(digest.clone(), manifest);
+            // The order of pushes holds when the clock is set back.
+            let next = record.pushed_micros.values().max().map_or(0, |last| last.saturating_add(1));
+            record.pushed_micros.insert(digest.clone(), next.max(self.clock.now().as_microsecond()));
             if let Reference::Tag(tag) = reference {
                 record.tags.insert(tag.clone(), digest.clone());
             }

@@ -350,6 +350,56 @@ async fn prune_keeps_what_is_named_new_or_no_image() {
     assert_eq!(client.send(&format!("GET /v2/other/blobs/{}", digest("moved")), "").await.body, "moved");
 }
 
+#[tokio::test]
+async fn prune_keeps_the_last_push_of_each_repository_whatever_the_files_times_are() {
+    let client = Client::new();
+    for tag in ["v1", "v2", "v3", "v4"] {
+        client.push("dev", tag, tag).await;
+    }
+    client.clock.advance(DAY);
+    let promoted = client.push("prod", "v1", "v1").await;
+    let file = fs::File::open(client.registry.blob_path(&promoted)).unwrap();
+    file.set_modified((client.clock.now() + DAY).into()).unwrap();
+    let pruned = client.registry.prune(&Retention { last: 1, ..Retention::default() }, false).unwrap();
+    assert_eq!(Vec::from_iter(pruned.entries.into_iter().flat_map(|entry| entry.tags)), ["v3", "v2", "v1"]);
+}
+
+#[tokio::test]
+async fn record_without_push_times_takes_them_from_the_files_once() {
+    let client = Client::new();
+    let old = client.push("app", "old", "old").await;
+    let path = client.root.path().join("repositories/app.json");
+    let mut record: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    record.as_object_mut().unwrap().remove("pushed_micros").unwrap();
+    fs::write(&path, record.to_string()).unwrap();
+    let file = fs::File::open(client.registry.blob_path(&old)).unwrap();
+    let time_of_old = || client.registry.entries(&[].into()).unwrap().pop().unwrap().pushed;
+    file.set_modified(std::time::UNIX_EPOCH + DAY).unwrap();
+    assert_eq!(time_of_old(), 86_400);
+    client.push("app", "new", "new").await;
+    file.set_modified(client.clock.now().into()).unwrap();
+    assert_eq!(time_of_old(), 86_400);
+}
+
+#[tokio::test]
+async fn table_of_tags_has_current_builds_and_a_share_for_each_namespace_and_repository() {
+    let client = Client::new();
+    let mut pushed = Vec::new();
+    for name in ["b/app:dev", "b/app:dev", "a/db:15", "a/ci:1", "a/ci:2", "a/ci:3", "a/ci:4"] {
+        let (repository, tag) = name.split_once(':').unwrap();
+        pushed.push((
+            repository,
+            tag,
+            client.push(repository, tag, &pushed.len().to_string()).await.to_string(),
+        ));
+    }
+    let table = client.registry.tag_table(4).unwrap();
+    let listed = pushed
+        .iter()
+        .map(|(repository, tag, digest)| crate::current_tags::is_in(&table, repository, tag, digest));
+    assert_eq!(Vec::from_iter(listed), [false, true, true, false, false, true, true]);
+}
+
 /// Needs root.
 #[test]
 fn prune_frees_a_disk_that_has_no_byte_or_inode_left() {

@@ -12,7 +12,7 @@ use isopod_client::{Api, Clock, SystemClock};
 use isopod_cri::Reference;
 use isopod_membership::{ImageSettings, Joined, NodeSettings};
 use isopod_pki::{Identity, Leaf, Pki};
-use isopod_registry::{Address, NODE_PREFIX, has_tag_moved};
+use isopod_registry::{Address, NODE_PREFIX, is_tag_current};
 use isopod_rules::node::{is_fake, is_ready};
 use isopod_runtime::images::{Cluster, Endpoint, Peer, Peers, Sharing, Source};
 use k8s_openapi::api::core::v1::Node;
@@ -121,13 +121,13 @@ impl ClusterImages {
     async fn check_tag(&self, image: &Reference, digest: &str) -> Result<()> {
         let Some(tag) = image.tag.as_deref().filter(|_| image.digest.is_none()) else { return Ok(()) };
         if self.find(image).await?.built_in.is_some() {
-            let moved =
-                timeout(API_TIME_MAX, has_tag_moved(self.client.clone(), &image.repository, tag, digest))
+            let is_current =
+                timeout(API_TIME_MAX, is_tag_current(self.client.clone(), &image.repository, tag, digest))
                     .await;
             let unknown = "the API server cannot tell whether the nodes' build is current";
             ensure!(
-                !moved.context(unknown)?.context(unknown)?,
-                "the nodes have only an older build of the tag"
+                is_current.context(unknown)?.context(unknown)?,
+                "the nodes have only an older build of the tag, or one that the registry does not list"
             );
         }
         Ok(())

@@ -81,11 +81,21 @@ fn pushed_image_runs_on_every_node_and_comes_back_from_a_backup() -> Result<()> 
     assert_eq!(version_on(&cluster, "node-1", image)?, "second");
     std::fs::write(&record, intact)?;
     // But not a build that a push has replaced.
-    let push = |version| -> Result<String> {
-        let copy = format!("copy --dest-tls-verify=false {} docker://{image}", archive(&cluster, version)?);
-        run_ok(&mut skopeo(&cluster, &host, &copy))
+    let push = |cluster: &Cluster, version| -> Result<String> {
+        let copy = format!("copy --dest-tls-verify=false {} docker://{image}", archive(cluster, version)?);
+        run_ok(&mut skopeo(cluster, &host, &copy))
     };
-    push("third")?;
+    push(&cluster, "third")?;
+    // Also when the store has lost that push, as after the restore of a snapshot.
+    let tags = ["-n=kube-system", "configmap/isopod-registry-tags"];
+    let read_tags =
+        |cluster: &Cluster| cluster.kubectl(&[&["get", "-o=jsonpath={.data}"], &tags[..]].concat());
+    let published = read_tags(&cluster)?;
+    cluster.kubectl(&[&["delete"], &tags[..]].concat())?;
+    cluster.terminate()?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    assert_eq!(until("the tags are published", MINUTE, || read_tags(&cluster))?, published);
     let intact = std::fs::read(&record)?;
     std::fs::write(&record, "damaged")?;
     cluster.kubectl(&["run", "stale", "--image-pull-policy=Always", "--image", image])?;
@@ -96,7 +106,7 @@ fn pushed_image_runs_on_every_node_and_comes_back_from_a_backup() -> Result<()> 
     })?;
     cluster.kubectl(&["delete", "pod", "stale", "--now"])?;
     std::fs::write(&record, intact)?;
-    push("second")?;
+    push(&cluster, "second")?;
     drop(agent);
 
     let directory = cluster.directory.path().to_owned();
