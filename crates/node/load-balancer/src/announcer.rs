@@ -82,6 +82,7 @@ impl Announcer {
                 () = sleep_until(election.next()) => match election.tick(Instant::now()) {
                     Frame::Probe => responder.probe()?,
                     Frame::Announcement => responder.link.announce()?,
+                    Frame::Check => responder.probe().and_then(|()| responder.link.announce())?,
                 },
             }
             let report = |kind, reason, text: String| {

@@ -2,7 +2,8 @@
 //!
 //! The holder announces the address every second. A node that hears nothing for longer probes for it, as in RFC 5227,
 //! and takes it if nobody answers. So it never takes an address that a machine outside the cluster uses. Of two holders,
-//! as after a partition, the lower hardware address wins. A probe from the holder means that it has let go.
+//! as after a partition, the lower hardware address wins. A probe from the holder means that it has let go, unless an
+//! announcement follows it: the holder checks in that way for a machine that was off, and yields to one that keeps answering.
 
 use std::time::Duration;
 
@@ -21,12 +22,16 @@ const REPEATS: u8 = 3;
 pub(crate) const STAGGER_MAX: Duration = Duration::from_millis(250);
 /// A machine that has spoken only when probed this often in a row is not a node.
 const PROBED_MAX: u8 = 3;
+/// Interval between a holder's checks for another machine with the address.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A frame to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Frame {
     Probe,
     Announcement,
+    /// A probe, and at once an announcement.
+    Check,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,8 +47,12 @@ pub(crate) struct Election {
     stagger: Duration,
     state: State,
     next: Instant,
-    /// How often in a row the holder had to be probed.
+    /// How often in a row another machine has answered this node's probes or checks.
     probed: u8,
+    /// When this node, as the holder, checks next.
+    check_at: Instant,
+    /// Nobody has answered its last check so far.
+    is_checking: bool,
 }
 
 impl Election {
@@ -54,6 +63,8 @@ impl Election {
             state: State::Standby { holder: None, probes: 0 },
             next: now + stagger,
             probed: 0,
+            check_at: now + CHECK_INTERVAL,
+            is_checking: false,
         }
     }
 
@@ -77,21 +88,40 @@ impl Election {
             State::Standby { holder, probes } if probes < REPEATS => {
                 State::Standby { holder, probes: probes + 1 }
             }
-            State::Standby { .. } => State::Holding { announcements: 1 },
+            State::Standby { .. } => {
+                (self.probed, self.check_at, self.is_checking) = (0, now + CHECK_INTERVAL, false);
+                State::Holding { announcements: 1 }
+            }
             State::Holding { announcements } => {
                 State::Holding { announcements: REPEATS.min(announcements + 1) }
             }
         };
         self.next =
             now + if self.state == (State::Holding { announcements: REPEATS }) { HEARTBEAT } else { REPEAT };
-        if self.holds() { Frame::Announcement } else { Frame::Probe }
+        if !self.holds() {
+            return Frame::Probe;
+        }
+        if std::mem::take(&mut self.is_checking) {
+            self.probed = 0;
+        }
+        if now < self.check_at {
+            return Frame::Announcement;
+        }
+        (self.check_at, self.is_checking) = (now + CHECK_INTERVAL, true);
+        Frame::Check
     }
 
     /// Another machine has the address.
     pub(crate) fn hear_claim(&mut self, from: Mac, now: Instant) {
         match self.state {
-            // Neighbours have just learnt the wrong address.
-            State::Holding { .. } if self.own < from => return self.next = self.next.min(now + REPEAT),
+            State::Holding { .. } if self.own < from => {
+                self.probed += u8::from(std::mem::take(&mut self.is_checking));
+                if self.probed < PROBED_MAX {
+                    // Neighbours have just learnt the wrong address. A node yields to the next check.
+                    self.check_at = now;
+                    return self.next = self.next.min(now + REPEAT);
+                }
+            }
             State::Standby { probes: 1.., .. } => self.probed = self.probed.saturating_add(1),
             _ => self.probed = 0,
         }
@@ -119,6 +149,8 @@ mod tests {
     struct Link {
         nodes: Vec<Election>,
         cut: Option<usize>,
+        /// A machine that answers probes.
+        foreign: Option<Mac>,
         now: Instant,
     }
 
@@ -126,7 +158,12 @@ mod tests {
         fn new(staggers: [u64; 3]) -> Self {
             let now = Instant::now();
             let node = |(at, millis)| Election::new([at as u8; 6], Duration::from_millis(millis), now);
-            Self { nodes: staggers.into_iter().enumerate().map(node).collect(), cut: None, now }
+            Self {
+                nodes: staggers.into_iter().enumerate().map(node).collect(),
+                cut: None,
+                foreign: None,
+                now,
+            }
         }
 
         /// Lets time pass, and returns the nodes that then hold the address.
@@ -138,10 +175,15 @@ mod tests {
                 self.now = self.nodes[at].next();
                 let (frame, from) = (self.nodes[at].tick(self.now), self.nodes[at].own);
                 for to in (0..3).filter(|to| *to != at && ![Some(at), Some(*to)].contains(&self.cut)) {
-                    match frame {
-                        Frame::Probe => self.nodes[to].hear_probe(from, self.now),
-                        Frame::Announcement => self.nodes[to].hear_claim(from, self.now),
+                    if frame != Frame::Announcement {
+                        self.nodes[to].hear_probe(from, self.now);
                     }
+                    if frame != Frame::Probe {
+                        self.nodes[to].hear_claim(from, self.now);
+                    }
+                }
+                if let Some(foreign) = self.foreign.filter(|_| frame != Frame::Announcement) {
+                    self.nodes[at].hear_claim(foreign, self.now);
                 }
             }
             self.now = end;
@@ -187,5 +229,30 @@ mod tests {
             node.hear_claim([9; 6], now);
         }
         assert_eq!(node.foreign_holder(), Some([9; 6]));
+    }
+
+    #[test]
+    fn holder_yields_to_a_machine_that_comes_up_later_and_takes_over_when_it_is_gone() {
+        for foreign in [[0, 0, 0, 0, 0, 1], [9; 6]] {
+            let mut link = Link::new([100, 0, 200]);
+            assert_eq!(link.run(25_000), [1]);
+            link.foreign = Some(foreign);
+            assert!(link.run(11_000).is_empty() && link.run(10_000).is_empty());
+            assert_eq!(link.nodes[1].foreign_holder(), Some(foreign));
+            link.foreign = None;
+            assert_eq!(link.run(4000).len(), 1);
+        }
+    }
+
+    #[test]
+    fn holder_keeps_the_address_through_repeated_partitions() {
+        let mut link = Link::new([0, 100, 200]);
+        link.run(1000);
+        for _ in 0..5 {
+            link.cut = Some(0);
+            assert_eq!(link.run(3000).len(), 2);
+            link.cut = None;
+            assert_eq!(link.run(1200), [0]);
+        }
     }
 }
