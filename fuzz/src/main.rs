@@ -21,28 +21,28 @@ fn targets() -> Vec<Target> {
     targets.extend(isopod_dns::fuzz::TARGETS);
     #[cfg(feature = "etcd")]
     targets.extend(isopod_etcd::fuzz::TARGETS);
-    #[cfg(feature = "go-regex")]
-    targets.extend(isopod_go_regex::fuzz::TARGETS);
+    #[cfg(feature = "cel")]
+    targets.extend(isopod_cel::go_regex::fuzz::TARGETS);
     #[cfg(feature = "http-connection")]
     targets.extend(isopod_http_connection::fuzz::TARGETS);
     #[cfg(feature = "ingress")]
     targets.extend(isopod_ingress::fuzz::TARGETS);
-    #[cfg(feature = "jwt")]
-    targets.extend(isopod_jwt::fuzz::TARGETS);
+    #[cfg(feature = "pki")]
+    targets.extend(isopod_pki::jwt::fuzz::TARGETS);
     #[cfg(feature = "kubelet")]
     targets.extend(isopod_kubelet::fuzz::TARGETS);
-    #[cfg(feature = "local-snapshot")]
-    targets.extend(isopod_local_snapshot::fuzz::TARGETS);
+    #[cfg(feature = "local-cluster")]
+    targets.extend(isopod_local_cluster::saved::fuzz::TARGETS);
     #[cfg(feature = "membership")]
     targets.extend(isopod_membership::fuzz::TARGETS);
     #[cfg(feature = "pki")]
     targets.extend(isopod_pki::fuzz::TARGETS);
     #[cfg(feature = "runtime")]
     targets.extend(isopod_runtime::fuzz::TARGETS);
-    #[cfg(feature = "snapshot")]
-    targets.extend(isopod_snapshot::fuzz::TARGETS);
-    #[cfg(feature = "sqlite")]
-    targets.extend(isopod_sqlite::fuzz::TARGETS);
+    #[cfg(feature = "store-snapshot")]
+    targets.extend(isopod_store_snapshot::fuzz::TARGETS);
+    #[cfg(feature = "import")]
+    targets.extend(isopod_import::sqlite::fuzz::TARGETS);
     #[cfg(feature = "streaming")]
     targets.extend(isopod_streaming::fuzz::TARGETS);
     targets

@@ -32,7 +32,7 @@ pub(crate) enum Command {
     /// Check this machine for the requirements and suggest fixes
     Check(ParsedFlags<ServerArgs>),
     /// Write logs, status, rules and objects into one archive, without secrets
-    SupportBundle(isopod_support_bundle::SupportBundleArgs),
+    SupportBundle(isopod_status::support_bundle::SupportBundleArgs),
     /// Import, list and remove the node's container images
     Image(isopod_local_commands::image::ImageArgs),
     /// Print or open a web console URL that logs in as the kubeconfig's user
@@ -58,13 +58,13 @@ pub(crate) enum Command {
     /// Create, list and revoke expiring user kubeconfigs
     User(isopod_admin::user::UserArgs),
     /// Save, list, restore and schedule cluster snapshots
-    Snapshot(isopod_backup::command::SnapshotArgs),
+    Snapshot(isopod_snapshot_commands::command::SnapshotArgs),
     /// Back up and restore the cluster with its local volumes, in a restic repository
-    Backup(isopod_volumes::backup::BackupArgs),
+    Backup(isopod_backup::backup::BackupArgs),
     /// List local volumes, and move them to other nodes
-    Volume(isopod_volumes::volume::VolumeArgs),
+    Volume(isopod_backup::volume::VolumeArgs),
     /// List and prune the images of the built-in registry
-    Registry(isopod_volumes::registry::RegistryArgs),
+    Registry(isopod_backup::registry::RegistryArgs),
     /// Take over the k3s or kubeadm cluster on this machine
     Import(crate::import::ImportArgs),
     /// Upgrade all nodes to another isopod binary, one at a time, and roll back if one fails

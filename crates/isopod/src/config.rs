@@ -20,8 +20,8 @@ use isopod_cli::output::format_error;
 use isopod_installation::node::hostname;
 use isopod_installation::rejoin;
 use isopod_installation::role::StoreKind;
+use isopod_lifecycle::node_ip::{everywhere, node_addresses};
 use isopod_membership::Join;
-use isopod_node_ip::{everywhere, node_addresses};
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -314,8 +314,8 @@ impl Config {
     }
 
     /// The input for checking and following the node IPs.
-    pub(crate) fn addresses(&self) -> isopod_node_ip::Server {
-        isopod_node_ip::Server {
+    pub(crate) fn addresses(&self) -> isopod_lifecycle::node_ip::Server {
+        isopod_lifecycle::node_ip::Server {
             data_dir: self.data_dir.clone(),
             node_ips: self.node_ips.clone(),
             are_node_ips_given: !self.flags.node_ip.is_empty() || self.flags.network.node_interface.is_some(),

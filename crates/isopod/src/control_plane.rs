@@ -103,7 +103,7 @@ async fn embedded_store(
         let settings = config.etcd(Member::settings(&server, quota.bytes()))?;
         let member = Member::open(&server, settings, pki, services).await?;
         // Serve snapshots before waiting for quorum: if quorum is lost, this member's data is all that is left.
-        let snapshots = isopod_backup::serve(
+        let snapshots = isopod_snapshot_commands::serve(
             data_dir,
             owner,
             &config.flags.snapshots,
@@ -115,7 +115,7 @@ async fn embedded_store(
         quota.apply(&member.engine);
         restart_after_disk_failure(&member.engine, shutdown);
         serve_store_metrics(config, member.engine.clone(), parts, shutdown).await?;
-        isopod_backup::keep_schedule(snapshots, parts, shutdown);
+        isopod_snapshot_commands::keep_schedule(snapshots, parts, shutdown);
         return Ok((member.engine.clone(), Some(member)));
     }
     let engine = isopod_etcd::open(config.etcd(isopod_etcd::Config {
@@ -128,9 +128,15 @@ async fn embedded_store(
     quota.apply(&engine);
     restart_after_disk_failure(&engine, shutdown);
     serve_store_metrics(config, engine.clone(), parts, shutdown).await?;
-    let snapshots =
-        isopod_backup::serve(data_dir, owner, &config.flags.snapshots, engine.clone(), parts, shutdown)?;
-    isopod_backup::keep_schedule(snapshots, parts, shutdown);
+    let snapshots = isopod_snapshot_commands::serve(
+        data_dir,
+        owner,
+        &config.flags.snapshots,
+        engine.clone(),
+        parts,
+        shutdown,
+    )?;
+    isopod_snapshot_commands::keep_schedule(snapshots, parts, shutdown);
     Ok((engine, None))
 }
 
@@ -254,8 +260,9 @@ impl ControlPlane {
     /// Starts everything. Listens before anything is written, so that an occupied port leaves the data untouched.
     pub(crate) async fn start(config: &Config, shutdown: &CancellationToken) -> Result<Self> {
         let address = SocketAddr::new(config.bind_address, config.flags.https_port);
-        let (listener, kept) = isopod_handover::tcp(isopod_handover::Owner::ApiServer, address)
-            .with_context(|| format!("cannot listen on {address} (--bind-address, --https-port)"))?;
+        let (listener, kept) =
+            isopod_connections::handover::tcp(isopod_connections::handover::Owner::ApiServer, address)
+                .with_context(|| format!("cannot listen on {address} (--bind-address, --https-port)"))?;
         let has_waiting_clients = kept.is_inherited();
         kept.until_exit();
         let registry = BoundRegistry::open(config)?;
@@ -385,7 +392,7 @@ impl ControlPlane {
 
     /// Finishes the restore of a backup, and follows the backup schedule.
     fn run_backups(&mut self, config: &Config, shutdown: &CancellationToken) {
-        use isopod_volumes::backup::{first_start, schedule};
+        use isopod_backup::backup::{first_start, schedule};
         let restore =
             first_start::run(self.admin_client(), config.node_name.clone(), config.data_dir.clone());
         let (schedule, shutdown) = (
@@ -539,8 +546,8 @@ fn write_kubeconfig(config: &Config, pki: &Pki) -> Result<()> {
 }
 
 /// What a snapshot records about this server.
-fn snapshot_owner(config: &Config) -> isopod_snapshot::Owner {
-    isopod_snapshot::Owner {
+fn snapshot_owner(config: &Config) -> isopod_store_snapshot::Owner {
+    isopod_store_snapshot::Owner {
         node: config.node_name.clone(),
         pki: config.data_dir.join("pki"),
         clustered: config.is_clustered(),

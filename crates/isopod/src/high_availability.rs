@@ -87,7 +87,7 @@ fn check_virtual_ip(config: &Config, vip: &VirtualIp) -> Result<()> {
     // An IPv6 socket also accepts IPv4.
     let bound = config.bind_address;
     if !bound.is_unspecified() || (bound.is_ipv4() && vip.address.is_ipv6()) {
-        let all = isopod_node_ip::everywhere(&[vip.address]);
+        let all = isopod_lifecycle::node_ip::everywhere(&[vip.address]);
         bail!("the API server listens only on {bound}: pass --bind-address {all}");
     }
     Ok(vip.prepare()?)
@@ -103,7 +103,7 @@ fn hold_virtual_ip(
     Box::pin(async move {
         let resign = stop.child_token();
         tokio::join!(vip.run(admin, resign.clone()), async {
-            stop.run_until_cancelled(isopod_handover::Stage::Api.paused()).await;
+            stop.run_until_cancelled(isopod_connections::handover::Stage::Api.paused()).await;
             resign.cancel();
             stop.cancelled().await;
         });

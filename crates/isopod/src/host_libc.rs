@@ -3,10 +3,10 @@
 //! Even a static glibc loads shared libraries: NSS modules for names, users and groups, converters for `iconv`, and libidn2.
 //! Each pulls in the host's libc, which crashes unless it is the version that was linked. The build script therefore has
 //! the linker send glibc's calls, and those of every crate, to the `__wrap_` functions here. Loading a library always
-//! fails, and host names that only a module knows are [looked up by `getent`](isopod_name_service::hosts).
+//! fails, and host names that only a module knows are [looked up by `getent`](isopod_host::name_service::hosts).
 #![allow(unsafe_code, reason = "replaces functions of the C library")]
 
-use isopod_name_service::hosts::{self, LookupError};
+use isopod_host::name_service::hosts::{self, LookupError};
 use nix::libc::{self, addrinfo};
 use std::ffi::{CStr, CString, c_char, c_int, c_void};
 use std::net::IpAddr;

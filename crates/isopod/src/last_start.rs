@@ -116,10 +116,10 @@ mod tests {
     use crate::config::Config;
     use crate::flags::tests::parse;
     use clap::Parser;
-    use isopod_backup::restored::adopt;
     use isopod_installation::last_start::save;
     use isopod_pki::shared::Settings;
-    use isopod_snapshot::Origin;
+    use isopod_snapshot_commands::restored::adopt;
+    use isopod_store_snapshot::Origin;
 
     #[test]
     fn flags_override_the_file_which_overrides_the_last_start() -> Result<()> {

@@ -23,6 +23,7 @@ mod identities;
 mod import;
 mod last_start;
 mod local_nodes;
+mod log_filter;
 mod manual;
 mod memory;
 mod process_info;
@@ -44,10 +45,10 @@ use cli::{Cli, Command};
 use components::upstream::version::VersionRequest;
 use components::upstream::{self, TranslatedArguments};
 use isopod_api::release::Selection;
+use isopod_backup::backup::Partial;
 use isopod_cli::output;
 use isopod_daemon::{container, fatal_signal, handover, log_writer, restart};
 use isopod_installation::default_file::DefaultFile;
-use isopod_volumes::backup::Partial;
 use nix::sys::prctl::set_thp_disable;
 use std::ffi::{OsStr, OsString};
 use std::path::Path;
@@ -113,6 +114,7 @@ fn parse(
 }
 
 fn log_to_stderr(filter: &str) -> Result<()> {
+    let filter = log_filter::with_moved_targets(filter);
     let parsed = tracing_subscriber::EnvFilter::try_new(filter).context("--log-level")?;
     let builder = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(|| log_writer::LogWriter);
     // It would print them to standard error, and panic if that is a closed pipe.
@@ -173,7 +175,7 @@ async fn run(command: Command) -> Result<()> {
             status.map_err(|error| isopod_local_commands::status::point_to_local_clusters(&data_dir, error))
         }
         Command::Check(args) => up::check(args).await,
-        Command::SupportBundle(args) => isopod_support_bundle::run(args, version::text()).await,
+        Command::SupportBundle(args) => isopod_status::support_bundle::run(args, version::text()).await,
         Command::Image(args) => isopod_local_commands::image::run(args),
         Command::Import(args) => import::run(&args),
         Command::Console(args) => isopod_admin::console::run(args).await,
@@ -187,10 +189,10 @@ async fn run(command: Command) -> Result<()> {
         Command::Token(args) => isopod_admin::token::run(args).await,
         Command::Member(args) => isopod_admin::member::run(args).await,
         Command::User(args) => isopod_admin::user::run(args).await,
-        Command::Snapshot(args) => isopod_backup::command::run(args).await,
-        Command::Backup(args) => isopod_volumes::backup::run(args).await,
-        Command::Volume(args) => isopod_volumes::volume::run(args).await,
-        Command::Registry(args) => isopod_volumes::registry::run(args).await,
+        Command::Snapshot(args) => isopod_snapshot_commands::command::run(args).await,
+        Command::Backup(args) => isopod_backup::backup::run(args).await,
+        Command::Volume(args) => isopod_backup::volume::run(args).await,
+        Command::Registry(args) => isopod_backup::registry::run(args).await,
         Command::Upgrade(args) => isopod_upgrade::run(args).await,
         Command::Etcd(flags) => components::etcd::run(flags).await,
         Command::Etcdutl(flags) => components::etcdutl::run(flags),
@@ -293,7 +295,7 @@ fn main() -> ExitCode {
         Err(error) => Cli::command().error(ErrorKind::InvalidValue, error).exit(),
     }
     if arguments.get(1).is_some_and(|a| a == handover::PROBE) {
-        println!("{}", isopod_handover::PROTOCOL);
+        println!("{}", isopod_connections::handover::PROTOCOL);
         return ExitCode::SUCCESS;
     }
     if arguments.get(1).is_some_and(|a| a == "server" || a == "agent") {
@@ -303,7 +305,7 @@ fn main() -> ExitCode {
     // memory.
     let _ = set_thp_disable(true);
     if let Some(invoker) = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok()) {
-        isopod_trusted_file::trust_user(invoker);
+        isopod_files::trusted::trust_user(invoker);
     }
     let (cli, mut translated) = parse(arguments, std::env::vars_os()).unwrap_or_else(|error| error.exit());
     // TLS clients use the process's default crypto provider.

@@ -5,7 +5,7 @@ use crate::control_plane::ControlPlane;
 use anyhow::{Context, Result};
 use isopod_client::SystemClock;
 use isopod_component_server::{Delegated, Memory};
-use isopod_handover::{Owner, Registration};
+use isopod_connections::handover::{Owner, Registration};
 use isopod_membership::ImageSettings;
 use isopod_pki::tls::{self, ServingCertificate};
 use isopod_registry::{Address, Clients, Listener, Registry, publish_hosting};
@@ -38,7 +38,7 @@ impl BoundRegistry {
         ips.extend(config.flags.registry_host.map(|_| config.node_ip()));
         let mut sockets = Vec::new();
         for at in ips.into_iter().map(|ip| SocketAddr::new(ip, address.port)) {
-            match isopod_handover::tcp(Owner::ApiServer, at) {
+            match isopod_connections::handover::tcp(Owner::ApiServer, at) {
                 // The machine has no IPv6.
                 Err(error) if at.is_ipv6() && !sockets.is_empty() && error.kind() != ErrorKind::AddrInUse => {
                 }

@@ -22,15 +22,15 @@ const STORE_STOP_TIME_MAX: Duration = Duration::from_secs(3);
 async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlPlane> {
     isopod_certificates::clock::follow(&config.data_dir, shutdown);
     let mut config = config.clone();
-    if let Some(offline) = isopod_node_ip::follow_server(&config.addresses(), shutdown).await? {
+    if let Some(offline) = isopod_lifecycle::node_ip::follow_server(&config.addresses(), shutdown).await? {
         config.bind_address =
-            config.flags.bind_address.unwrap_or_else(|| isopod_node_ip::everywhere(&offline));
+            config.flags.bind_address.unwrap_or_else(|| isopod_lifecycle::node_ip::everywhere(&offline));
         config.node_ips = offline;
     }
     let config = &config;
     crate::high_availability::prepare(config).await?;
     let mut plane = ControlPlane::start(config, shutdown).await?;
-    isopod_node_ip::announce_server(
+    isopod_lifecycle::node_ip::announce_server(
         &config.node_name,
         config.node_ip(),
         &plane.pki,
@@ -65,12 +65,12 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
     };
     config.check_files()?;
     role::check_server(&config.data_dir, config.store_kind())?;
-    isopod_node_ip::check::server(&config.addresses()).await?;
+    isopod_lifecycle::node_ip::check::server(&config.addresses()).await?;
     data_dir::prepare(&config.data_dir)?;
     let _lock = data_dir::lock(&config.data_dir)?;
     let _run = isopod_daemon::fatal_signal::record_run(&config.data_dir);
-    isopod_snapshot::refuse_unfinished(&config.data_dir)?;
-    isopod_volumes::backup::first_start::refuse_unfinished(&config.data_dir)?;
+    isopod_store_snapshot::refuse_unfinished(&config.data_dir)?;
+    isopod_backup::backup::first_start::refuse_unfinished(&config.data_dir)?;
     rejoin::set_server_aside(&config.data_dir)?;
     process::write_pid_file(&config.data_dir)?;
     let shutdown = CancellationToken::new();
@@ -110,7 +110,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
             tokio::select! {
                 biased;
                 // Clients are waiting for the next program, which keeps this server's place in the cluster.
-                () = std::future::ready(()), if isopod_handover::is_restarting() => {}
+                () = std::future::ready(()), if isopod_connections::handover::is_restarting() => {}
                 () = plane.api.drain() => {}
                 _ = stop_signal() => {}
             }
@@ -122,7 +122,7 @@ pub(crate) async fn run(flags: ParsedFlags<ServerArgs>) -> Result<()> {
         }
     };
     if failed.is_some() {
-        isopod_handover::leave_to_supervisor();
+        isopod_connections::handover::leave_to_supervisor();
     }
     shutdown.cancel();
     let stopped = async {

@@ -114,7 +114,7 @@ impl Scan<'_> {
         }
         (self.watch)(path);
         let entries = fs::read_dir(path)?;
-        isopod_trusted_file::check_below(self.named, path)?;
+        isopod_files::trusted::check_below(self.named, path)?;
         for entry in entries {
             self.entries += 1;
             if self.entries > ENTRIES_MAX {
@@ -160,7 +160,7 @@ impl Scan<'_> {
             )));
         }
         let version = (metadata.ino(), metadata.len(), metadata.ctime(), metadata.ctime_nsec());
-        self.files.push(File::new(name, version, &isopod_trusted_file::read_below(self.named, path)?));
+        self.files.push(File::new(name, version, &isopod_files::trusted::read_below(self.named, path)?));
         Ok(())
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use isopod_atomic_file::Options;
+use isopod_files::atomic::Options;
 use serde::{Deserialize, Serialize};
 
 use crate::manifest::ObjectId;
@@ -49,16 +49,16 @@ impl Inventory {
     /// The file is unreadable or corrupt.
     pub fn read(data_dir: &Path) -> io::Result<Self> {
         match std::fs::read(data_dir.join(FILE)) {
-            Ok(bytes) => Ok(isopod_checksummed::json::from_slice(&bytes)?),
+            Ok(bytes) => Ok(isopod_files::checksummed::json::from_slice(&bytes)?),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
             Err(error) => Err(error),
         }
     }
 
     pub(crate) fn write(&self, data_dir: &Path) -> io::Result<()> {
-        isopod_atomic_file::write(
+        isopod_files::atomic::write(
             &data_dir.join(FILE),
-            isopod_checksummed::json::to_vec(self)?,
+            isopod_files::checksummed::json::to_vec(self)?,
             Options::PRIVATE,
         )
     }

@@ -2,7 +2,7 @@
 
 use std::sync::OnceLock;
 
-use isopod_go_regex::{Error, Regex};
+use isopod_cel::go_regex::{Error, Regex};
 
 /// A pattern that is compiled on first use: real CRDs have hundreds, most of which are never used.
 #[derive(Debug)]

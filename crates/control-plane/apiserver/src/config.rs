@@ -50,7 +50,7 @@ pub struct Config {
     /// Audit logging; `None` disables it.
     pub audit: Option<crate::audit::Config>,
     /// The export of OpenTelemetry traces; `None` disables it.
-    pub tracing: Option<isopod_traces::Config>,
+    pub tracing: Option<isopod_component_server::traces::Config>,
     /// The maximum number of concurrent requests: the seats that the priority levels share.
     pub seats: u32,
     /// How long Events are retained, in seconds; zero retains them forever.

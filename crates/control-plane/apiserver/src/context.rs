@@ -9,7 +9,7 @@ use isopod_api::status::Status;
 use isopod_api::{Value, duration};
 use isopod_apiserver_core::kinds;
 use isopod_client::InProcessIdentity;
-use isopod_connection_limits::Activity;
+use isopod_connections::limits::Activity;
 use parking_lot::Mutex;
 
 use crate::audit::Record;

@@ -4,7 +4,7 @@
 //! the browser's client certificate, which other origins may not.
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
-use isopod_go_regex::Regex;
+use isopod_cel::go_regex::Regex;
 
 /// The headers that accompany the allowed origin.
 const HEADERS: [(HeaderName, &str); 4] = [
@@ -22,7 +22,7 @@ const HEADERS: [(HeaderName, &str); 4] = [
 pub enum CorsError {
     /// It is not a regular expression.
     #[error("invalid regular expression {0:?}: {1}")]
-    Syntax(String, isopod_go_regex::Error),
+    Syntax(String, isopod_cel::go_regex::Error),
     /// It would also match hosts that only contain the intended one (CVE-2022-1996).
     #[error("{0:?} must match the start of the host with ^ or //, and its end with $ or :")]
     Unanchored(String),

@@ -15,7 +15,7 @@ use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 use isopod_client::InProcessIdentity;
 use isopod_component_server::query::query_pairs;
-use isopod_connection_limits::Activity;
+use isopod_connections::limits::Activity;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::audit::{PeerAddress, Record};
@@ -53,7 +53,7 @@ const ROLLBACK_TIME: Duration = Duration::from_millis(500);
 struct RequestTrace {
     record: Option<Arc<Record>>,
     schema: Option<Arc<Schema>>,
-    span: isopod_traces::Span,
+    span: isopod_component_server::traces::Span,
     observation: Arc<Observation>,
     started: Instant,
 }

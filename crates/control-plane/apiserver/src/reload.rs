@@ -134,6 +134,6 @@ impl WatchedFile {
             return None;
         }
         looked.1 = found;
-        Some(isopod_blocking::run(|| isopod_trusted_file::read(&self.file)))
+        Some(isopod_blocking::run(|| isopod_files::trusted::read(&self.file)))
     }
 }

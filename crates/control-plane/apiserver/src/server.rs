@@ -60,7 +60,7 @@ pub struct ApiServer {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) flow: Arc<Flow>,
     pub(crate) audit: Option<Audit>,
-    pub(crate) tracer: isopod_traces::Tracer,
+    pub(crate) tracer: isopod_component_server::traces::Tracer,
     pub(crate) aggregator: Arc<Aggregator>,
     pub(crate) published: crate::discovery::Published,
     pub(crate) usage: crate::usage::Spans,

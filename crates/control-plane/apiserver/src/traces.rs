@@ -13,7 +13,7 @@ use http::request::Parts;
 use isopod_api::identity::{GROUP_MASTERS, UserInfo};
 use isopod_apiserver_core::verb::Verb;
 use isopod_client::Clock;
-use isopod_traces::{Span, Tracer, Trust};
+use isopod_component_server::traces::{Span, Tracer, Trust};
 
 use crate::audit::PeerAddress;
 use crate::body::Body;

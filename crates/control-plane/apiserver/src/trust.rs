@@ -33,7 +33,7 @@ impl PemError {
 /// Reads the file that `field` names.
 pub(crate) fn read_pem(files: &mut Files, field: &'static str, path: &str) -> Result<String, PemError> {
     let fail = |error: &dyn std::fmt::Display| PemError::Read { field, why: format!("{path}: {error}") };
-    let bytes = isopod_trusted_file::read(files.add(Path::new(path))).map_err(|error| fail(&error))?;
+    let bytes = isopod_files::trusted::read(files.add(Path::new(path))).map_err(|error| fail(&error))?;
     Ok(yaml::text(&bytes).map_err(|error| fail(&error))?.into_owned())
 }
 

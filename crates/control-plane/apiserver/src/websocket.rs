@@ -15,7 +15,7 @@ use http_body_util::BodyExt as _;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use isopod_api::status::Status;
-use isopod_connection_limits::Activity;
+use isopod_connections::limits::Activity;
 use tokio::io::DuplexStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;

@@ -64,7 +64,8 @@ fn event_plan<K: Object>(
 /// annotations `named_by` that is set names the provisioner.
 fn hand_over<K: Object + Clone>(object: &K, named_by: &[&str]) -> Option<Plan> {
     let provisioner = named_by.iter().find_map(|name| object.annotations().get(*name))?;
-    let driver = Some(isopod_csi_translation::driver_of(provisioner)).filter(|driver| driver != provisioner);
+    let driver =
+        Some(isopod_rules::csi_translation::driver_of(provisioner)).filter(|driver| driver != provisioner);
     if object.annotations().get(MIGRATED_TO).map(String::as_str) == driver {
         return None;
     }

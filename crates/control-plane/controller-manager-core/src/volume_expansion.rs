@@ -50,8 +50,8 @@ pub fn reconcile(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Pl
         return grow(claim, volume);
     }
     let about = reference(claim);
-    if let Some(isopod_csi_translation::Successor { plugin, driver, .. }) =
-        isopod_csi_translation::successor(spec)
+    if let Some(isopod_rules::csi_translation::Successor { plugin, driver, .. }) =
+        isopod_rules::csi_translation::successor(spec)
     {
         let text =
             format!("CSI migration enabled for {plugin}; waiting for external resizer to expand the pvc");

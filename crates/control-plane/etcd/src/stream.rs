@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use isopod_liveness::MonitoredStream;
+use isopod_connections::liveness::MonitoredStream;
 use isopod_pki::tls::HandshakeLog;
 use isopod_pki::x509::Certificate;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

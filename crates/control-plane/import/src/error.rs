@@ -47,7 +47,7 @@ pub enum Error {
     Refused(String),
     /// A volume cannot be read or copied.
     #[error(transparent)]
-    Volume(#[from] isopod_tree_copy::Error),
+    Volume(#[from] isopod_dir_tree::copy::Error),
     /// The new image store cannot be created.
     #[error(transparent)]
     Images(Box<dyn std::error::Error + Send + Sync>),

@@ -22,6 +22,7 @@ mod remnants;
 mod report;
 mod root;
 mod running;
+pub mod sqlite;
 mod volumes;
 mod write;
 

@@ -84,7 +84,7 @@ pub(crate) fn adopt(
         if from.is_dir() {
             volumes.push(Volume {
                 label,
-                bytes: isopod_tree_copy::measure_tree(&from)?,
+                bytes: isopod_dir_tree::copy::measure_tree(&from)?,
                 from,
                 to: to.clone(),
             });

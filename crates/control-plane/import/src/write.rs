@@ -112,7 +112,7 @@ impl Plan {
         }
         for volume in &volumes {
             progress(&format!("copying the volume {}", volume.label));
-            isopod_tree_copy::copy_tree(&volume.from, &volume.to)?;
+            isopod_dir_tree::copy::copy_tree(&volume.from, &volume.to)?;
         }
         if let Some(images) = images {
             progress("unpacking the images");

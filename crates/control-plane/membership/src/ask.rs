@@ -168,7 +168,7 @@ async fn send(
 ) -> Result<(http::StatusCode, Bytes), Error> {
     let (host, stream) = connect(server, tls).await?;
     let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    let (mut sender, connection) = isopod_liveness::dispatch::guard(sender, connection);
+    let (mut sender, connection) = isopod_connections::liveness::dispatch::guard(sender, connection);
     let connection = tokio::spawn(connection);
     let mut request = http::Request::get(path)
         .header(http::header::HOST, host)

@@ -32,7 +32,7 @@ impl Record {
     /// What an earlier process has left, if it is recent.
     pub(crate) fn load(data_dir: &Path, now: Timestamp) -> Option<Self> {
         let bytes = std::fs::read(path(data_dir)).ok()?;
-        let record = isopod_checksummed::json::from_slice::<Self>(&bytes).ok();
+        let record = isopod_files::checksummed::json::from_slice::<Self>(&bytes).ok();
         let record = record.filter(|record| now.duration_since(record.at).abs() <= AGE_MAX);
         if record.is_none() {
             warn!(
@@ -51,7 +51,8 @@ impl Record {
         }
         let metadata = |node: &Node| Node { metadata: node.metadata.clone(), ..Node::default() };
         let nodes = deleted.iter().map(|(id, node)| (*id, metadata(node))).collect();
-        let text = isopod_checksummed::json::to_vec(&Self { at, nodes }).expect("its keys are numbers");
+        let text =
+            isopod_files::checksummed::json::to_vec(&Self { at, nodes }).expect("its keys are numbers");
         if let Err(error) = isopod_pki::write_private(&path(data_dir), &text) {
             warn!(%error, "failed to record the deletion of a server's Node");
         }

@@ -49,7 +49,8 @@ impl Joined {
             Ok(text) => {
                 let corrupt =
                     format!("{} is corrupt: run `isopod rejoin --server URL --token TOKEN`", path.display());
-                let joined: Self = isopod_checksummed::json::from_slice(&text).context(corrupt.clone())?;
+                let joined: Self =
+                    isopod_files::checksummed::json::from_slice(&text).context(corrupt.clone())?;
                 let bundles = [&joined.settings.serving_ca, &joined.settings.client_ca];
                 let is_damaged = |pem: &&String| {
                     pem.contains("CERTIFICATE")
@@ -68,7 +69,8 @@ impl Joined {
     pub(crate) fn write(&self, data_dir: &Path) -> Result<(), Error> {
         let (path, text) = (
             path(data_dir),
-            isopod_checksummed::json::to_vec_pretty(self).context("failed to encode the join state")?,
+            isopod_files::checksummed::json::to_vec_pretty(self)
+                .context("failed to encode the join state")?,
         );
         isopod_pki::write_private(&path, &text).context(format!("failed to write {}", path.display()))
     }

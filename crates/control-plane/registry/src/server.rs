@@ -11,7 +11,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use isopod_component_server::Delegated;
-use isopod_connection_limits::{ConnectionLimit, Permit};
+use isopod_connections::limits::{ConnectionLimit, Permit};
 use isopod_pki::tls::HandshakeLog;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};

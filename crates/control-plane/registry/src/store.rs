@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use isopod_atomic_file::Options;
 use isopod_client::Clock;
-use isopod_connection_limits::Shares;
+use isopod_connections::limits::Shares;
+use isopod_files::atomic::Options;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -160,7 +160,7 @@ impl Registry {
         {
             return Err(Error::NoRoom("the repository has too many manifests"));
         }
-        Ok(isopod_atomic_file::write(&path, json, Options::PRIVATE)?)
+        Ok(isopod_files::atomic::write(&path, json, Options::PRIVATE)?)
     }
 
     fn change(
@@ -264,7 +264,7 @@ impl Registry {
             if let Some(missing) = needed.iter().find(|digest| !is_present(digest)) {
                 return Err(Error::ManifestBlobUnknown(missing.to_string()));
             }
-            isopod_atomic_file::write(&self.blob_path(&digest), bytes, Options::PRIVATE)?;
+            isopod_files::atomic::write(&self.blob_path(&digest), bytes, Options::PRIVATE)?;
             record.manifests.insert(digest.clone(), manifest);
             // The order of pushes holds when the clock is set back.
             let next = record.pushed_micros.values().max().map_or(0, |last| last.saturating_add(1));

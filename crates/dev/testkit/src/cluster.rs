@@ -250,7 +250,7 @@ impl Drop for Cluster {
             eprintln!("purge of a test cluster failed: {error:#}");
         }
         // Pods of another runtime, such as containerd, leave mounts that would stop the directory's removal.
-        let mounts = isopod_mount_table::read().unwrap_or_default();
+        let mounts = isopod_host::mounts::read().unwrap_or_default();
         for mount in mounts.iter().rev().filter(|mount| mount.point.starts_with(self.directory.path())) {
             let _ = umount2(&mount.point, MntFlags::MNT_DETACH);
         }

@@ -131,7 +131,7 @@ fn node(
     let settings = &joined.settings;
     Ok(super::Node {
         name: joined.node.clone(),
-        bind_address: isopod_node_ip::everywhere(&addresses),
+        bind_address: isopod_lifecycle::node_ip::everywhere(&addresses),
         addresses,
         api_server_addresses: None,
         data_dir: args.directories.data_dir.clone(),
@@ -179,7 +179,7 @@ async fn run_node(
     }
     let target = crate::config::join(args.server.clone(), args.token.as_deref())?;
     args.worker.check()?;
-    isopod_node_ip::check::node_ips(&args.node_ip)?;
+    isopod_lifecycle::node_ip::check::node_ips(&args.node_ip)?;
     let overlay = args.network.overlay()?;
     let trusted_proxies = args.network.ingress.trusted_proxies()?;
     let data_dir = &args.directories.data_dir;
@@ -199,7 +199,7 @@ async fn run_node(
         let mut parts = JoinSet::new();
         let settings = &joined.settings;
         let given = args.network.node_ips(args.node_ip.clone(), &settings.cluster_cidr)?;
-        let addresses = isopod_node_ip::follow_agent(
+        let addresses = isopod_lifecycle::node_ip::follow_agent(
             &given,
             settings,
             data_dir,
@@ -219,8 +219,11 @@ async fn run_node(
         let serving = certificates::keep_serving(client.clone(), kept, &kubelet_dir, shutdown.clone())?;
         let tls = isopod_kubelet::Tls { serving, clients: clients.clone() };
         let mut node = node(args, &joined, addresses, tls)?.prepare(kubelet)?;
-        node.api_server_addresses =
-            Some(isopod_node_ip::announce::add_callers(&servers, args.server.as_deref(), data_dir));
+        node.api_server_addresses = Some(isopod_lifecycle::node_ip::announce::add_callers(
+            &servers,
+            args.server.as_deref(),
+            data_dir,
+        ));
         node.cluster_images = Some(ClusterImages::of_agent(&node.name, data_dir.clone(), client.clone()));
         let bind_address = node.bind_address;
         let dns = ClusterDns::new(&node, settings.cluster_dns);

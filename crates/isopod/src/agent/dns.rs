@@ -38,8 +38,9 @@ impl ClusterDns {
     pub(super) fn new(node: &Node, service_ip: IpAddr) -> Self {
         // Queries have been waiting there through a restart. If kube-proxy chose another address even briefly, it would
         // delete their conntrack entries, and the answers would be lost.
-        let (sender, listening) =
-            watch::channel(isopod_handover::unclaimed_addresses(isopod_handover::Owner::Dns));
+        let (sender, listening) = watch::channel(isopod_connections::handover::unclaimed_addresses(
+            isopod_connections::handover::Owner::Dns,
+        ));
         let defaults = isopod_dns::Config::new(&node.name, node.addresses.clone());
         // The kubelet's file, which is what CoreDNS would inherit. An invalid configuration stops the node's start.
         let resolv_conf = kubelet_config(node).ok().map(|kubelet| kubelet.resolv_conf);

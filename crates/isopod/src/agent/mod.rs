@@ -32,9 +32,9 @@ use isopod_installation::node::{CRI_SOCKET, NETWORK};
 use isopod_installation::run_dir;
 use isopod_kubelet::SystemLogs;
 use isopod_kubelet::thresholds::{Signal, Value};
+use isopod_lifecycle::node_ip::everywhere;
 use isopod_netpolicy::Policies;
 use isopod_network::{routes, wireguard};
-use isopod_node_ip::everywhere;
 use isopod_runtime::images::{Cluster, Registries};
 use k8s_openapi::api::core::v1::Node as NodeObject;
 use std::collections::BTreeMap;
@@ -319,8 +319,9 @@ pub(crate) fn run_routes(
 
 /// Takes part in announcing the addresses of `--load-balancer-pool`. `informers` are kube-proxy's.
 fn announce_addresses(node: &str, node_ips: &[IpAddr], informers: Informers, shutdown: &CancellationToken) {
-    let config = isopod_load_balancer::Config { node_name: node.to_owned(), node_ips: node_ips.to_vec() };
-    tokio::spawn(isopod_load_balancer::run(config, informers, shutdown.clone()));
+    let config =
+        isopod_network::load_balancer::Config { node_name: node.to_owned(), node_ips: node_ips.to_vec() };
+    tokio::spawn(isopod_network::load_balancer::run(config, informers, shutdown.clone()));
 }
 
 /// This node's overlay configuration. `client` must be allowed to update the Node.

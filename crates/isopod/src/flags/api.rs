@@ -137,7 +137,10 @@ impl ApiFlags {
         };
         config.console = self.console;
         if let Some(path) = &self.tracing_config_file {
-            let parsed = isopod_traces::Config::parse(&flag_file::bytes("tracing-config-file", path)?);
+            let parsed = isopod_component_server::traces::Config::parse(&flag_file::bytes(
+                "tracing-config-file",
+                path,
+            )?);
             config.tracing =
                 Some(parsed.with_context(|| format!("--tracing-config-file: {}", path.display()))?);
         }

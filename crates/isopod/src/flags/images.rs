@@ -55,10 +55,10 @@ impl RegistryFlags {
 fn check_registry_files(files: &RegistryFiles) -> std::io::Result<()> {
     let entries = |directory: &Path| std::fs::read_dir(directory).into_iter().flatten().flatten();
     if files.file.exists() {
-        isopod_trusted_file::check(&files.file)?;
+        isopod_files::trusted::check(&files.file)?;
     }
     let mut found = entries(&files.directory).flat_map(|registry| entries(&registry.path()));
-    found.try_for_each(|file| isopod_trusted_file::check_below(&files.directory, &file.path()))
+    found.try_for_each(|file| isopod_files::trusted::check_below(&files.directory, &file.path()))
 }
 
 /// Registry and image credential settings.

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
-use isopod_atomic_file::Options;
+use isopod_files::atomic::Options;
 use isopod_installation::directories::DATA_DIR;
 use std::fs::{DirBuilder, Permissions};
 use std::io::Write;
@@ -75,7 +75,7 @@ impl KubeconfigFlags {
             DirBuilder::new().recursive(true).mode(0o755).create(parent)?;
         }
         let group = self.group()?;
-        let written = isopod_atomic_file::write_with(path, Options::PRIVATE, |file| {
+        let written = isopod_files::atomic::write_with(path, Options::PRIVATE, |file| {
             if group.is_some() {
                 fchown(&*file, None, group)?;
             }
@@ -84,7 +84,7 @@ impl KubeconfigFlags {
         });
         match written {
             // The server must start, to free space.
-            Err(error) if isopod_atomic_file::is_full(&error) && path.is_file() => {
+            Err(error) if isopod_files::atomic::is_full(&error) && path.is_file() => {
                 tracing::warn!(path = %path.display(), %error, "failed to rewrite the admin kubeconfig");
                 Ok(())
             }

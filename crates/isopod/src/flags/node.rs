@@ -66,7 +66,10 @@ impl NodeFlags {
 
     /// Validates the settings that are only used once the node runs, so that errors are reported before startup.
     pub(crate) fn check(&self) -> Result<()> {
-        isopod_node_ip::external::validate(&self.node_external_ip, self.cloud_provider.as_deref())?;
+        isopod_lifecycle::node_ip::external::validate(
+            &self.node_external_ip,
+            self.cloud_provider.as_deref(),
+        )?;
         self.unsafe_sysctls()?;
         self.registration.check()?;
         self.runtime.check()?;

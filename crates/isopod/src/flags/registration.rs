@@ -41,7 +41,7 @@ impl RegistrationFlags {
         for (key, value) in self.labels()? {
             check_pair("node-labels", &key, &value)?;
             ensure!(
-                !isopod_apiserver::is_forbidden_node_label(&key),
+                !isopod_rules::node::is_forbidden_label(&key),
                 "--node-labels: a node may not set the label {key} on itself: set it with `kubectl label node`"
             );
         }

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use clap::Args;
 use isopod_cli::flags::Switch;
-use isopod_local_network::{Error, PublishedPort, Transport};
+use isopod_local_cluster::network::{Error, PublishedPort, Transport};
 use isopod_rootless::is_in_rootless_namespaces;
 use std::net::{Ipv4Addr, SocketAddr};
 

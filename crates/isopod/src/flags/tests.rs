@@ -284,8 +284,8 @@ fn values_are_read_as_loosely_as_in_k3s() -> Result<()> {
 
 #[test]
 fn the_s3_settings_of_k3s_define_the_snapshot_schedule() -> Result<()> {
-    use isopod_snapshot::s3::Identity;
-    use isopod_snapshot::{Protection, SnapshotLocation};
+    use isopod_store_snapshot::s3::Identity;
+    use isopod_store_snapshot::{Protection, SnapshotLocation};
     let text = "etcd-s3: true\netcd-s3-endpoint: s3.test:9000\netcd-s3-insecure: true\netcd-s3-bucket: backups\n\
                 etcd-s3-folder: /a/\netcd-s3-region: r\netcd-s3-access-key: A\netcd-s3-secret-key: hunter2\n\
                 etcd-s3-bucket-lookup-type: auto\netcd-s3-retention: 9\netcd-snapshot-retention: 3\n\

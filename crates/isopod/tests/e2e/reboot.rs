@@ -28,7 +28,7 @@ fn cut_power(cluster: &mut Cluster) -> Result<()> {
         }
     }
     let run_dir = cluster.directory.path().join("run");
-    for mount in isopod_mount_table::read()?.iter().rev().filter(|mount| mount.point.starts_with(&run_dir)) {
+    for mount in isopod_host::mounts::read()?.iter().rev().filter(|mount| mount.point.starts_with(&run_dir)) {
         // It may have gone with a mount that it was propagated from.
         let _ = umount2(&mount.point, MntFlags::MNT_DETACH);
     }

@@ -2,8 +2,8 @@
 
 use crate::{BUSYBOX, cluster_with, sandbox};
 use anyhow::{Context, Result, ensure};
+use isopod_component_server::traces::otlp::{self, ExportRequest, KeyValue, Span};
 use isopod_testkit::{Cluster, run_ok, until};
-use isopod_traces::otlp::{self, ExportRequest, KeyValue, Span};
 use prost::Message as _;
 use serde_json::json;
 use std::path::Path;

@@ -6,10 +6,10 @@
 
 use crate::error::Context;
 use crate::{ClusterDir, Error, Name, NodeSize, Result, wait};
-use isopod_cgroup_delegation::wait::{TIMEOUT, retry_while_busy};
-use isopod_cgroup_delegation::{LEAF, controllers, delegate_cgroup, freezer, scope_of};
-use isopod_mount_table::Mount;
-use isopod_userns::{CGROUP_MOUNT, Delegation};
+use isopod_host::cgroups::wait::{TIMEOUT, retry_while_busy};
+use isopod_host::cgroups::{LEAF, controllers, delegate_cgroup, freezer, scope_of};
+use isopod_host::mounts::Mount;
+use isopod_host::userns::{CGROUP_MOUNT, Delegation};
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -49,13 +49,13 @@ impl CgroupDir {
 impl Cgroup {
     /// The parent of the clusters that this process starts.
     pub(crate) fn of_host() -> Result<Self> {
-        if isopod_userns::current().is_some_and(|own| own.cgroup == Delegation::Unavailable) {
+        if isopod_host::userns::current().is_some_and(|own| own.cgroup == Delegation::Unavailable) {
             let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
             let scope = scope(&own).filter(|path| access(path, AccessFlags::W_OK).is_ok());
             let directory = |path| CgroupDir { mount_point: CGROUP_MOUNT.into(), path, is_v2: true };
             return Ok(Self(scope.map(directory).into_iter().collect()));
         }
-        let mut roots = Self::roots(&isopod_mount_table::read().failed_to("read the mount table")?);
+        let mut roots = Self::roots(&isopod_host::mounts::read().failed_to("read the mount table")?);
         // The table also has mounts that others cover.
         roots.0.retain(|root| root.path.join("cgroup.procs").exists());
         Ok(roots)
@@ -233,7 +233,7 @@ mod tests {
     fn each_visible_hierarchy_is_found_once() {
         let roots = |mounts: &[(&str, &str)]| {
             let line = |(point, kind): &(&str, &str)| format!("2 1 0:1 / {point} rw - {kind} {kind} rw\n");
-            let table = isopod_mount_table::parse(mounts.iter().map(line).collect::<String>().as_bytes());
+            let table = isopod_host::mounts::parse(mounts.iter().map(line).collect::<String>().as_bytes());
             Cgroup::roots(&table)
                 .0
                 .iter()

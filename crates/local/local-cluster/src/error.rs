@@ -73,10 +73,10 @@ pub enum Error {
     NoController(&'static str),
     /// The cluster's network could not be created or changed.
     #[error(transparent)]
-    Network(#[from] isopod_local_network::Error),
+    Network(#[from] crate::network::Error),
     /// The volumes of a node that was copied from a snapshot could not be mounted.
     #[error(transparent)]
-    Volumes(#[from] isopod_local_snapshot::Error),
+    Volumes(#[from] crate::saved::Error),
     /// Nodes cannot start or stop now.
     #[error("cluster {0} is being saved or stopped")]
     Suspended(Name),
@@ -88,8 +88,8 @@ pub enum Error {
 /// A result with this crate's [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-impl From<isopod_cgroup_delegation::Error> for Error {
-    fn from(error: isopod_cgroup_delegation::Error) -> Self {
+impl From<isopod_host::cgroups::Error> for Error {
+    fn from(error: isopod_host::cgroups::Error) -> Self {
         Self::Io { action: error.action, source: error.source }
     }
 }

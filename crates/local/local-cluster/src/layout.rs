@@ -79,7 +79,7 @@ impl StateDir {
     pub fn check(&self) -> Result<()> {
         [self.images(), self.snapshots_dir(), self.clusters_dir()]
             .iter()
-            .try_for_each(|path| isopod_trusted_file::check_entry(path).failed_on("use", path))
+            .try_for_each(|path| isopod_files::trusted::check_entry(path).failed_on("use", path))
     }
 
     /// The shared image store.
@@ -205,7 +205,7 @@ impl ClusterDir {
     pub(crate) fn open(&self) -> Result<File> {
         match File::open(&self.path) {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(Error::NotFound(self.name.clone())),
-            opened => isopod_trusted_file::check_below(self.state.path(), &self.path)
+            opened => isopod_files::trusted::check_below(self.state.path(), &self.path)
                 .and(opened)
                 .failed_on("open", &self.path),
         }

@@ -16,15 +16,17 @@ mod error;
 mod layout;
 mod lifecycle;
 mod name;
+pub mod network;
 mod node;
 mod protocol;
 mod registries;
 mod run_lock;
+pub mod saved;
 mod spec;
 mod stage;
 mod supervisor;
 
-use isopod_cgroup_delegation::wait;
+use isopod_host::cgroups::wait;
 
 pub use client::{Client, Frozen};
 pub use error::{Error, Result};

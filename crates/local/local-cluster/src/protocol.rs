@@ -1,7 +1,7 @@
 //! The messages between commands and a supervisor: lines of JSON on a Unix socket, one response per request.
 
 use crate::Name;
-use isopod_local_network::PublishedPort;
+use crate::network::PublishedPort;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io::{self, BufRead, Write};

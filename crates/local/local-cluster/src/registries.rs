@@ -70,7 +70,7 @@ fn check(path: &Path) -> io::Result<()> {
     } else if !path.metadata()?.is_file() {
         "it is not a regular file"
     } else {
-        return isopod_trusted_file::open(path).map(drop);
+        return isopod_files::trusted::open(path).map(drop);
     };
     Err(io::Error::other(problem))
 }

@@ -4,8 +4,8 @@
 //! directory, except the sources of [`ClusterSpec::mounts`].
 
 use crate::error::Context;
+use crate::network::{PublishedPort, node_ip};
 use crate::{Error, Name, Result};
-use isopod_local_network::{PublishedPort, node_ip};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -14,7 +14,7 @@ use std::path::{Component, Path, PathBuf};
 /// The format of the spec and of a cluster's directory. Later ones are refused.
 pub const SPEC_VERSION: u32 = 1;
 /// The highest [`NodeSpec::index`].
-pub const NODES_MAX: u8 = isopod_local_network::NODES_MAX as u8;
+pub const NODES_MAX: u8 = crate::network::NODES_MAX as u8;
 /// The kernel's smallest CPU quota is 1 ms in a period of 100 ms.
 const CPU_MILLIS_MIN: u32 = 10;
 
@@ -141,7 +141,8 @@ impl ClusterSpec {
     pub fn write(&self, path: &Path) -> Result<()> {
         self.validate()?;
         let json = serde_json::to_vec_pretty(self).failed_on("encode", path)?;
-        isopod_atomic_file::write(path, json, isopod_atomic_file::Options::PRIVATE).failed_on("write", path)
+        isopod_files::atomic::write(path, json, isopod_files::atomic::Options::PRIVATE)
+            .failed_on("write", path)
     }
 
     /// The node of this name.

@@ -9,7 +9,7 @@ use clap::Args;
 use futures::future::LocalBoxFuture;
 use isopod_api::json;
 use isopod_client::Api;
-use isopod_connection_limits::ConnectionLimit;
+use isopod_connections::limits::ConnectionLimit;
 use isopod_installation::admin;
 use isopod_installation::directories::Directories;
 use isopod_installation::node::hostname;

@@ -6,7 +6,7 @@
 
 use crate::helper;
 use anyhow::{Context, Result, ensure};
-use isopod_cgroup_delegation::{LEAF, scope_of};
+use isopod_host::cgroups::{LEAF, scope_of};
 use isopod_installation::process::{Process, pause};
 use nix::unistd::geteuid;
 use std::fs;

@@ -2,8 +2,8 @@
 
 use crate::helper;
 use anyhow::{Context, Result, bail, ensure};
+use isopod_host::name_service::users::{self, IdKind, User};
 use isopod_installation::process::Process;
-use isopod_name_service::users::{self, IdKind, User};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::process::Command;

@@ -38,7 +38,7 @@ use ids::IdMapping;
 use isopod_installation::directories::Directories;
 use isopod_installation::node::shim_pids;
 use isopod_installation::process::Process;
-use isopod_local_network::PublishedPort;
+use isopod_local_cluster::network::PublishedPort;
 use namespaces::Holder;
 use state::StateDir;
 use std::ffi::OsString;

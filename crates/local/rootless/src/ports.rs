@@ -8,7 +8,7 @@ use crate::state::StateDir;
 use crate::{namespaces, pasta};
 use anyhow::{Context, Result, anyhow};
 use isopod_installation::process::Process;
-use isopod_local_network::{Error, HostPort, PublishedPort};
+use isopod_local_cluster::network::{Error, HostPort, PublishedPort};
 use std::io::ErrorKind;
 use tokio::task::JoinSet;
 

@@ -12,7 +12,7 @@ use crate::resolv_conf::ResolvConf;
 use crate::resolved;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
-use isopod_connection_limits::Shares;
+use isopod_connections::limits::Shares;
 use parking_lot::Mutex;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;

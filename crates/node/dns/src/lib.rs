@@ -81,7 +81,7 @@ pub fn run_shared(
             () = sources.wait_synced() => {}
         }
         let sockets = server::bind(&config).await;
-        isopod_handover::close_unclaimed(isopod_handover::Owner::Dns);
+        isopod_connections::handover::close_unclaimed(isopod_connections::handover::Owner::Dns);
         // It starts with the addresses of the inherited sockets.
         if let (Err(_), Some(listening)) = (&sockets, &config.listening) {
             listening.send_replace(Vec::new());

@@ -4,8 +4,8 @@ use crate::config::Config;
 use crate::metrics::{TCP, UDP};
 use crate::resolve::{Resolver, Step, encode};
 use crate::{Clients, Error};
-use isopod_connection_limits::ConnectionLimit;
-use isopod_handover::{InFlight, Owner, Registration, Stage};
+use isopod_connections::handover::{InFlight, Owner, Registration, Stage};
+use isopod_connections::limits::ConnectionLimit;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,9 +79,9 @@ async fn bind_port(ips: &[IpAddr], port: u16) -> Result<Sockets, Error> {
 }
 
 fn bind_pair(at: SocketAddr) -> std::io::Result<Pair> {
-    let (tcp, kept_tcp) = isopod_handover::tcp(Owner::Dns, at)?;
+    let (tcp, kept_tcp) = isopod_connections::handover::tcp(Owner::Dns, at)?;
     // With port 0 both get the same.
-    let (udp, kept_udp) = isopod_handover::udp(Owner::Dns, tcp.local_addr()?)?;
+    let (udp, kept_udp) = isopod_connections::handover::udp(Owner::Dns, tcp.local_addr()?)?;
     Ok(Pair { udp: Arc::new(udp), tcp, kept: [kept_tcp, kept_udp] })
 }
 

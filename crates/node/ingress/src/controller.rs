@@ -132,7 +132,7 @@ fn run_as(
             }
         }
         // The requests have had their time, and new clients are waiting.
-        if isopod_handover::is_restarting() {
+        if isopod_connections::handover::is_restarting() {
             return;
         }
         controller.proxy.tasks.close();

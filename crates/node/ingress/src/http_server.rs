@@ -44,7 +44,7 @@ pub(crate) async fn serve(
 ) -> io::Result<()> {
     let stop = stop.child_token();
     let close_for_restart = async {
-        isopod_handover::draining().await;
+        isopod_connections::handover::draining().await;
         // Boxed, or every connection would keep the memory of the timer.
         Box::pin(tokio::time::sleep(LAST_REQUEST_WAIT)).await;
         stop.cancel();
@@ -83,7 +83,9 @@ async fn serve_requests(
         async move {
             let version = request.version();
             let mut response = proxy.answer(request, &client, &guest).await;
-            if isopod_handover::is_draining() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+            if isopod_connections::handover::is_draining()
+                && response.status() != StatusCode::SWITCHING_PROTOCOLS
+            {
                 // hyper writes the head before it learns of the shutdown.
                 if version < Version::HTTP_2 {
                     response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

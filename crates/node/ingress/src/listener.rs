@@ -14,7 +14,7 @@ use crate::proxy::{Proxy, Routing};
 use crate::stream::{Socket, Stream};
 use crate::tls_server::TlsServer;
 use crate::trusted_proxies::{Origin, TrustedProxies};
-use isopod_handover::{Registration, Stage};
+use isopod_connections::handover::{Registration, Stage};
 use isopod_ingress_core::forwarding::Client;
 use isopod_ingress_core::{Owner, Port, Split, TlsMode, TlsStream, Transport, Verdict};
 use isopod_pki::tls::HandshakeLog;
@@ -91,8 +91,11 @@ impl Listener {
     pub(crate) fn open(self: &Arc<Self>, at: IpAddr) -> io::Result<(SocketAddr, Registration)> {
         self.proxy.workers()?;
         let (name, addresses) = (socket_name(self.port, Transport::Tcp, at), local_addresses(self.port, at));
-        let (listener, kept) =
-            isopod_handover::tcp_named(isopod_handover::Owner::Ingress, &name, &addresses)?;
+        let (listener, kept) = isopod_connections::handover::tcp_named(
+            isopod_connections::handover::Owner::Ingress,
+            &name,
+            &addresses,
+        )?;
         let address = listener.local_addr()?;
         tokio::spawn(self.stop.clone().run_until_cancelled_owned(self.clone().accept(listener)));
         Ok((address, kept))

@@ -9,7 +9,7 @@ use crate::trusted_proxies::TrustedProxies;
 use crate::udp::UdpListener;
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
-use isopod_handover::{Owner, Registration};
+use isopod_connections::handover::{Owner, Registration};
 use isopod_ingress_core::{Socket, Transport};
 use isopod_pki::TlsOptions;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +81,7 @@ impl OpenPorts {
                 }
             }
         }
-        isopod_handover::close_unclaimed(Owner::Ingress);
+        isopod_connections::handover::close_unclaimed(Owner::Ingress);
         all_listen
     }
 
@@ -130,8 +130,9 @@ fn open_udp(
 ) -> io::Result<(SocketAddr, Registration)> {
     let (name, addresses) =
         (socket_name(listener.port, Transport::Udp, at), local_addresses(listener.port, at));
-    let (socket, kept) =
-        isopod_handover::open(Owner::Ingress, &name, addresses[0], || UdpSocket::bind(&addresses[..]))?;
+    let (socket, kept) = isopod_connections::handover::open(Owner::Ingress, &name, addresses[0], || {
+        UdpSocket::bind(&addresses[..])
+    })?;
     let (address, proxy) = (socket.local_addr()?, listener.proxy.clone());
     let (worker, assigned) = proxy.workers()?.assign();
     let served = async move {

@@ -9,7 +9,7 @@
 
 use http::{Request, Version};
 use hyper::body::Body;
-use isopod_connection_limits::{
+use isopod_connections::limits::{
     ConnectionLimit, NamespaceShare, Permit, RequestLimit, Share, Shares, open_files_max,
 };
 use isopod_traffic::Active;

@@ -8,8 +8,8 @@
 use crate::proxy::{Proxy, Routing};
 use arc_swap::ArcSwap;
 use ipnet::IpNet;
-use isopod_connection_limits::{Share, Shares};
-use isopod_handover::{InFlight, Stage};
+use isopod_connections::handover::{InFlight, Stage};
+use isopod_connections::limits::{Share, Shares};
 use isopod_ingress_core::{Port, Split};
 use isopod_traffic::Active;
 use nix::errno::Errno;

@@ -7,7 +7,7 @@ use crate::places::RequestPermit;
 use crate::proxy::timeouts::SILENCE_MAX;
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame, SizeHint};
-use isopod_connection_limits::{NamespaceShare, Share};
+use isopod_connections::limits::{NamespaceShare, Share};
 use isopod_http_connection::DrainedBody;
 use parking_lot::Mutex;
 use std::future::poll_fn;
@@ -282,7 +282,7 @@ impl Body for Upload {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_connection_limits::Shares;
+    use isopod_connections::limits::Shares;
 
     #[test]
     fn a_lagging_mirror_leaves_buffer_space_for_other_namespaces() {

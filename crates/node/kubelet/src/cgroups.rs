@@ -22,11 +22,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_host::userns::Delegation;
 use isopod_kubelet_core::cgroup::{self, Limits};
 use isopod_kubelet_core::memory_qos::MemoryQos;
 use isopod_kubelet_core::resources;
 use isopod_rules::qos::QosClass;
-use isopod_userns::Delegation;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::metrics::cgroup_operation;
@@ -88,15 +88,16 @@ impl Cgroups {
     /// Detects the cgroup layout. `base` is the parent of the kubelet's cgroups.
     pub(crate) fn detect(base: &str, pids: i64, cpu_period: Option<Duration>) -> Self {
         let root = Path::new(ROOT);
-        let layout = if isopod_userns::current().is_some_and(|own| own.cgroup == Delegation::Unavailable) {
-            Layout::Unavailable
-        } else if root.join("cgroup.controllers").exists() {
-            Layout::V2(root.to_owned())
-        } else {
-            // systemd leaves an empty directory for a controller that it cannot mount.
-            let is_mounted = |(_, dir): &(&str, PathBuf)| dir.join("cgroup.procs").exists();
-            Layout::V1(V1.iter().map(|c| (*c, root.join(c))).filter(is_mounted).collect())
-        };
+        let layout =
+            if isopod_host::userns::current().is_some_and(|own| own.cgroup == Delegation::Unavailable) {
+                Layout::Unavailable
+            } else if root.join("cgroup.controllers").exists() {
+                Layout::V2(root.to_owned())
+            } else {
+                // systemd leaves an empty directory for a controller that it cannot mount.
+                let is_mounted = |(_, dir): &(&str, PathBuf)| dir.join("cgroup.procs").exists();
+                Layout::V1(V1.iter().map(|c| (*c, root.join(c))).filter(is_mounted).collect())
+            };
         let outer = OuterCgroup::of_node().cpu_quota_milli().and_then(|milli| i64::try_from(milli).ok());
         let outer_quota_us = outer.map_or(i64::MAX, cgroup::quota_us);
         Self { pids, cpu_period, outer_quota_us, ..Self::new(layout, base) }

@@ -17,6 +17,7 @@ use isopod_kubelet_core::sysctl::Allowlist;
 use isopod_kubelet_core::thresholds::{self, Threshold};
 use isopod_pki::TlsOptions;
 use isopod_pki::tls::{ClientTrust, ServingCertificate};
+use isopod_rules::local_volumes::LOCAL_VOLUME_DIR;
 use k8s_openapi::api::core::v1::Taint;
 
 use crate::Error;
@@ -119,7 +120,7 @@ pub struct Config {
     /// Where other software expects the kubelet's files; `None` keeps them in the data directory alone.
     pub host_paths: Option<HostPaths>,
     /// The export of OpenTelemetry traces; `None` disables it.
-    pub tracing: Option<isopod_traces::Config>,
+    pub tracing: Option<isopod_component_server::traces::Config>,
     /// Whether the HTTPS server runs.
     pub enable_server: bool,
     /// Whether that server has the endpoints for logs, exec, attach, port-forward and checkpoints.
@@ -255,9 +256,6 @@ fn located(path: &Path, data_dir: &Path, is_there: impl Fn(&Path) -> bool) -> Pa
     }
     data_dir.join(rest)
 }
-
-/// The default of [`Config::local_volume_dir`], below isopod's data directory.
-pub const LOCAL_VOLUME_DIR: &str = "kubelet/local-volumes";
 
 impl Config {
     /// Maps a path named by a pod or plugin from the well-known directory to this kubelet's root directory, so that

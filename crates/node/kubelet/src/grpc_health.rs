@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
+use isopod_connections::liveness::dispatch::ChannelExecutor;
 use isopod_kubelet_core::probe::Outcome;
-use isopod_liveness::dispatch::ChannelExecutor;
 use tonic::transport::Endpoint;
 use tonic::{Code, Request};
 use tonic_prost::ProstCodec;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_component_server::traces::{Kind, Tracer};
 use isopod_cri::v1;
-use isopod_traces::{Kind, Tracer};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::images::Context;

@@ -40,7 +40,7 @@ pub(crate) struct Kubelet {
     pub(crate) streaming: Arc<dyn StreamingDial>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) events: Events,
-    pub(crate) tracer: isopod_traces::Tracer,
+    pub(crate) tracer: isopod_component_server::traces::Tracer,
     pub(crate) pods: Arc<Pods>,
     pub(crate) config_maps: Arc<Objects<ConfigMap>>,
     pub(crate) secrets: Arc<Objects<Secret>>,

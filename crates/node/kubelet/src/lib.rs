@@ -60,8 +60,8 @@ mod volumes;
 mod watch_dir;
 
 pub use config::{
-    CgroupDriver, Config, Eviction, HostPaths, ImageGc, LOCAL_VOLUME_DIR, Placing, Provided, Reserve,
-    ReservedGroup, Shutdown, Standalone, StaticPodUrl, SystemLogs, Tls,
+    CgroupDriver, Config, Eviction, HostPaths, ImageGc, Placing, Provided, Reserve, ReservedGroup, Shutdown,
+    Standalone, StaticPodUrl, SystemLogs, Tls,
 };
 pub use credentials::{CredentialProviders, ProviderConfigError, ProviderFieldError};
 pub use error::Error;
@@ -71,7 +71,6 @@ pub use images::{CredentialVerification, VerificationPolicyError};
 pub use isopod_kubelet_core::{
     cpuset, memory_qos, numa, reserve, shutdown as shutdown_periods, sysctl, thresholds,
 };
-pub use node::disk::DISK_FAULT_REASON;
 pub use pods::manifest::PodValidator;
 pub use root_links::SharedRootError;
 pub use start::{Dependencies, PodCidrObserver, run};

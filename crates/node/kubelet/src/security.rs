@@ -148,7 +148,7 @@ pub(crate) fn has_apparmor() -> bool {
     let has_securityfs = Path::new("/sys/kernel/security/apparmor").exists();
     enabled.is_ok_and(|answer| answer.starts_with(b"Y"))
         && has_securityfs
-        && !isopod_userns::denies_apparmor()
+        && !isopod_host::userns::denies_apparmor()
 }
 
 fn groups(pod: &Pod) -> (Vec<i64>, i32) {

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use http::Request;
 use isopod_client::Clock;
+use isopod_component_server::traces::{Kind, Span, Tracer, Trust};
 use isopod_cri::Error;
-use isopod_traces::{Kind, Span, Tracer, Trust};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::config::Config;

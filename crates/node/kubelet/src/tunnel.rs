@@ -16,7 +16,7 @@ use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use isopod_backoff::Exponential;
-use isopod_liveness::{PING_INTERVAL, PING_TIMEOUT};
+use isopod_connections::liveness::{PING_INTERVAL, PING_TIMEOUT};
 use kube::client::Body;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;

@@ -213,7 +213,7 @@ fn write(path: &Path, range: Range) -> std::io::Result<()> {
     let mapping = vec![Mapping { host_id: range.first, container_id: 0, length: range.count }];
     let bytes = serde_json::to_vec(&Mappings { uid_mappings: mapping.clone(), gid_mappings: mapping })?;
     // Not synced: after a power failure no pod runs, and files in volumes do not store IDs of the range.
-    isopod_atomic_file::write(path, bytes, isopod_atomic_file::Options::VOLATILE)
+    isopod_files::atomic::write(path, bytes, isopod_files::atomic::Options::VOLATILE)
 }
 
 /// The ranges of this node's pods.

@@ -3,8 +3,8 @@
 use super::half::Half;
 use super::pipes::Pipes;
 use super::sockets;
-use isopod_connection_limits::{Permit, Share};
-use isopod_handover::InFlight;
+use isopod_connections::handover::InFlight;
+use isopod_connections::limits::{Permit, Share};
 use isopod_proxy_core::input::Protocol;
 use isopod_proxy_core::{Candidates, Policy};
 use isopod_traffic::Active;

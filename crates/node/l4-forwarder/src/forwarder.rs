@@ -7,8 +7,8 @@
 use super::lane::Lane;
 use super::sockets::{self, Socket};
 use super::{tcp, udp};
-use isopod_connection_limits::{ConnectionLimit, NamespaceShare, Shares, open_files_max};
-use isopod_handover::{Owner, Registration};
+use isopod_connections::handover::{Owner, Registration};
+use isopod_connections::limits::{ConnectionLimit, NamespaceShare, Shares, open_files_max};
 use isopod_proxy_core::model::Tuple;
 use isopod_proxy_core::{Clients, Frontend, FrontendConfig, Policy, Protocol};
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};
@@ -250,7 +250,7 @@ impl Drop for ListenerGuard {
     fn drop(&mut self) {
         let Some(listening_port) = self.shared.listening_ports.write().remove(&self.number) else { return };
         self.shared.unwatch(&listening_port);
-        if !isopod_handover::is_restarting() {
+        if !isopod_connections::handover::is_restarting() {
             listening_port.socket.refuse();
         }
     }

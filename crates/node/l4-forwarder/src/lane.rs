@@ -3,8 +3,8 @@
 //! The kernel wakes the same idle thread for every new client, so long-lived connections that arrive one at a time
 //! would all end up on one CPU. A thread with clearly more connections than another therefore hands new ones over.
 
-use isopod_connection_limits::{Permit, Share};
-use isopod_handover::InFlight;
+use isopod_connections::handover::InFlight;
+use isopod_connections::limits::{Permit, Share};
 use isopod_proxy_core::{Candidates, Policy};
 use isopod_traffic::Active;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags};

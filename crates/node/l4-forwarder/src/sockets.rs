@@ -1,7 +1,7 @@
 //! Creates the listening sockets of Services and the sockets that connect to endpoints.
 
 use super::{datagram, filter, sctp};
-use isopod_handover::{Owner, Registration};
+use isopod_connections::handover::{Owner, Registration};
 use isopod_proxy_core::input::Protocol;
 use isopod_proxy_core::{AllowedSources, Policy};
 use nix::errno::Errno;
@@ -73,7 +73,8 @@ pub(super) fn serve(
 ) -> io::Result<(Socket, Registration)> {
     let namespace = std::fs::metadata("/proc/thread-self/ns/net").map_or(0, |file| file.ino());
     let name = format!("{} {at} in {namespace}", protocol.word());
-    let (socket, kept) = isopod_handover::open(owner, &name, at, || bound(at, protocol, policy))?;
+    let (socket, kept) =
+        isopod_connections::handover::open(owner, &name, at, || bound(at, protocol, policy))?;
     if kept.is_inherited() {
         filter_sources(&socket, policy);
     }

@@ -11,7 +11,7 @@ use super::lane::{self, Client, HANDED, Lane};
 use super::pipes::Pipes;
 use super::slots::{Key, Slots};
 use super::sockets::Socket;
-use isopod_handover::Stage;
+use isopod_connections::handover::Stage;
 use isopod_proxy_core::input::Protocol;
 use isopod_traffic::{HOLD_TIME_MAX, HoldPermit, Meter};
 use nix::errno::Errno;

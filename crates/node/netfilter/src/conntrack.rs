@@ -5,8 +5,8 @@
 //! change, its entries are listed and those that do not point to a current endpoint are deleted.
 
 use crate::netlink::{Channel, NetlinkError};
-use isopod_proxy_core::input::Protocol;
-use isopod_proxy_core::wire::{self, ACK, DUMP, dig, find};
+use isopod_nftables::Protocol;
+use isopod_nftables::wire::{self, ACK, DUMP, dig, find};
 use std::net::{IpAddr, SocketAddr};
 
 // linux/netfilter/nfnetlink.h and nfnetlink_conntrack.h

@@ -13,7 +13,7 @@ pub mod ruleset;
 pub mod tables;
 mod transaction;
 
-pub use isopod_proxy_core::input::{Family, Protocol};
-pub use isopod_proxy_core::nftables;
+pub use isopod_nftables as nftables;
+pub use isopod_nftables::{Family, Protocol};
 pub use probe::probe;
 pub use transaction::{NftablesError, apply};

@@ -4,7 +4,7 @@
 
 use crate::netlink::{Channel, NetlinkError};
 use crate::ruleset::{self, GET_CHAIN, GET_RULE, Table, number, text};
-use isopod_proxy_core::wire::{self, DUMP};
+use isopod_nftables::wire::{self, DUMP};
 use std::net::IpAddr;
 
 // linux/netfilter/nf_tables.h

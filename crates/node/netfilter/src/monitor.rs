@@ -5,7 +5,7 @@
 
 use crate::netlink::{Netlink, NetlinkError};
 use crate::ruleset::{self, Family, TABLE_NAME};
-use isopod_proxy_core::wire::{self, Message};
+use isopod_nftables::wire::{self, Message};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use socket2::{SockFilter, SockRef};

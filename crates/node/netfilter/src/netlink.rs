@@ -3,7 +3,7 @@
 //! The kernel processes a request during the send call, so responses are available without waiting. The socket is kept
 //! open, because closing it blocks for 8 to 16 ms while the kernel cleans up after the last change.
 
-use isopod_proxy_core::wire::{self, DUMP_INTERRUPTED, Message};
+use isopod_nftables::wire::{self, DUMP_INTERRUPTED, Message};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use nix::sys::socket::{MsgFlags, getsockopt, setsockopt, sockopt};

@@ -2,13 +2,13 @@
 
 use crate::netlink::Netlink;
 use crate::transaction::{NftablesError, send};
-use isopod_proxy_core::input::Family::V4;
-use isopod_proxy_core::input::Protocol::Tcp;
-use isopod_proxy_core::nftables::Field::{
+use isopod_nftables::Family::V4;
+use isopod_nftables::Field::{
     AnyPort, Destination, NextHeader, OriginalDestination, OriginalSource, Port, Protocol, Random, Source,
 };
-use isopod_proxy_core::nftables::HookPoint::{Forward, Postrouting, Prerouting};
-use isopod_proxy_core::nftables::{Action, BaseChain, Batch, Script, Set, SetData, SetKind, Statement};
+use isopod_nftables::HookPoint::{Forward, Postrouting, Prerouting};
+use isopod_nftables::Protocol::Tcp;
+use isopod_nftables::{Action, BaseChain, Batch, Script, Set, SetData, SetKind, Statement};
 
 /// Has the kernel validate a sample of rules, which also loads its modules. Changes nothing.
 pub async fn probe() -> Result<(), NftablesError> {

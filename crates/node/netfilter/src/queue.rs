@@ -4,9 +4,9 @@
 
 use crate::netlink::{Channel, Netlink, NetlinkError};
 use crate::transaction::send;
-use isopod_proxy_core::input::{Family, Protocol};
-use isopod_proxy_core::nftables::{Action, BaseChain, Batch, HookPoint, QueueSupport, Script, Statement};
-use isopod_proxy_core::wire::{self, ACK, Message, attribute, find, number};
+use isopod_nftables::wire::{self, ACK, Message, attribute, find, number};
+use isopod_nftables::{Action, BaseChain, Batch, HookPoint, QueueSupport, Script, Statement};
+use isopod_nftables::{Family, Protocol};
 use netlink_sys::Socket;
 use nix::sys::socket::{setsockopt, sockopt};
 use std::fs::File;

@@ -4,10 +4,10 @@
 //! wrote.
 
 use crate::netlink::{Channel, NetlinkError};
-use isopod_proxy_core::wire::{self, DUMP, Message};
+use isopod_nftables::wire::{self, DUMP, Message};
 use std::net::IpAddr;
 
-pub use isopod_proxy_core::nftables::TableFamily as Family;
+pub use isopod_nftables::TableFamily as Family;
 
 // linux/netfilter/nf_tables.h
 pub(crate) const GET_TABLE: u16 = 10 << 8 | 1;

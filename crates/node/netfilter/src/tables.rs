@@ -2,8 +2,8 @@
 
 use crate::netlink::{Channel, Netlink, NetlinkError};
 use crate::ruleset::{GET_TABLE, TABLE_NAME};
-use isopod_proxy_core::nftables::{Batch, Script, TableFamily, staging_name};
-use isopod_proxy_core::wire::{self, ACK};
+use isopod_nftables::wire::{self, ACK};
+use isopod_nftables::{Batch, Script, TableFamily, staging_name};
 
 /// Deletes the tables called `name` in the IPv4, IPv6 and bridge families. Succeeds if they do not exist or the kernel
 /// lists no tables.

@@ -1,12 +1,12 @@
 //! Applies a script to the kernel, in one transaction or, if it replaces whole tables, in
-//! [stages](isopod_proxy_core::nftables::Stage).
+//! [stages](isopod_nftables::Stage).
 //!
 //! In a user namespace the socket's send buffer, and so a transaction, is limited to twice `net.core.wmem_max`. A
 //! larger script that does not replace whole tables is refused unchanged, and the caller replaces its tables instead.
 
 use crate::netlink::{Channel, Netlink, NetlinkError, Refusal};
 use crate::ruleset;
-use isopod_proxy_core::nftables::{Action, Batch, Script, TableFamily, staging_name};
+use isopod_nftables::{Action, Batch, Script, TableFamily, staging_name};
 use std::io;
 
 /// The most of a command's text that an error has.
@@ -120,9 +120,9 @@ pub(crate) fn send(channel: &mut Channel, script: &Script, request: &[u8]) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_proxy_core::input::Family::V4;
-    use isopod_proxy_core::input::Protocol::Udp;
-    use isopod_proxy_core::nftables::{
+    use isopod_nftables::Family::V4;
+    use isopod_nftables::Protocol::Udp;
+    use isopod_nftables::{
         BaseChain, Constant, Element, ElementData, Field, HookPoint, Set, SetData, Statement,
     };
     use isopod_testkit::netns::{isolated, run};

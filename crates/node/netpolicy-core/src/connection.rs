@@ -4,7 +4,7 @@
 use crate::group::NamespacedPod;
 use crate::policy::{Direction, Policy};
 use ipnet::IpNet;
-use isopod_proxy_core::input::Protocol;
+use isopod_nftables::Protocol;
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use std::net::SocketAddr;
 use std::sync::Arc;

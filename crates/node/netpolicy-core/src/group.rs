@@ -3,8 +3,8 @@
 //! Each group is an nftables set, shared by all policies that define the same group.
 
 use crate::input::Pod;
-use isopod_proxy_core::input::{Family, Protocol};
-use isopod_proxy_core::nftables::{Field, Set};
+use isopod_nftables::{Family, Protocol};
+use isopod_nftables::{Field, Set};
 use isopod_rules::labels::matches;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use std::collections::BTreeMap;

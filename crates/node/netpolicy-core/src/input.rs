@@ -1,7 +1,7 @@
 //! The pod fields that policies depend on.
 
 use isopod_api::keys::POD_LABELS;
-use isopod_proxy_core::input::Protocol;
+use isopod_nftables::Protocol;
 use isopod_rules::pod::{is_terminal, long_running};
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;

@@ -28,7 +28,7 @@ mod script;
 pub use connection::Connection;
 pub use group::NamespacedPod;
 pub use input::Pod;
-pub use isopod_proxy_core::input::Protocol;
+pub use isopod_nftables::Protocol;
 pub use ruleset::{Changes, Key, Ruleset};
 
 /// Name of the nftables tables, one per IP family.

@@ -2,8 +2,8 @@
 
 use crate::group::{self, Group, Kind, NamespacedPod, Namespaces};
 use ipnet::IpNet;
-use isopod_proxy_core::input::{Family, Protocol};
-use isopod_proxy_core::nftables::{Constant, Field, Relation, Statement};
+use isopod_nftables::{Constant, Field, Relation, Statement};
+use isopod_nftables::{Family, Protocol};
 use isopod_rules::labels::matches;
 use k8s_openapi::api::networking::v1 as api;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;

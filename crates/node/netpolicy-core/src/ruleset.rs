@@ -9,8 +9,8 @@ use crate::group::{Group, Kind, Labels, NamespacedPod};
 use crate::input::Pod;
 use crate::policy::{Direction, Policy};
 use crate::script::{self, Chain, ITSELF, Removal, Rules};
-use isopod_proxy_core::input::Family;
-use isopod_proxy_core::nftables::{Script, Statement};
+use isopod_nftables::Family;
+use isopod_nftables::{Script, Statement};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,8 +4,8 @@ use crate::TABLE;
 use crate::group::{self, Group};
 use crate::policy::Direction;
 use crate::ruleset::Changes;
-use isopod_proxy_core::input::Family;
-use isopod_proxy_core::nftables::{
+use isopod_nftables::Family;
+use isopod_nftables::{
     Action, BaseChain, Constant, Element, ElementData, Field, HookPoint, Rule, Script, Set, SetData,
     Statement, Verdict,
 };

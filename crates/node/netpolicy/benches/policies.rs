@@ -4,7 +4,7 @@
 use isopod_figures::{Table, Unit};
 use isopod_netpolicy::Kernel;
 use isopod_netpolicy_core::{Pod, Ruleset};
-use isopod_proxy_core::input::Family;
+use isopod_nftables::Family;
 use isopod_testkit::netns::isolated;
 use std::time::{Duration, Instant};
 

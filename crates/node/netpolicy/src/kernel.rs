@@ -42,7 +42,7 @@ impl Kernel {
 mod tests {
     use super::*;
     use isopod_netpolicy_core::Pod;
-    use isopod_proxy_core::input::{Family, Protocol};
+    use isopod_nftables::{Family, Protocol};
     use isopod_testkit::netns::{isolated, run};
     use isopod_testkit::nft;
     use serde_json::json;

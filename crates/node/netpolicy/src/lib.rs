@@ -22,7 +22,7 @@ use futures::future::BoxFuture;
 use isopod_client::{EventRecorder, Informers};
 use isopod_cri::PodNetwork;
 use isopod_netfilter::netlink::NetlinkError;
-use isopod_proxy_core::input::Family;
+use isopod_nftables::Family;
 use sandboxes::Shared;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;

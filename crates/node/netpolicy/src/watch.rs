@@ -232,7 +232,7 @@ pub(crate) async fn run(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_proxy_core::input::Family;
+    use isopod_nftables::Family;
     use serde_json::json;
     use tokio::sync::oneshot;
 

@@ -117,15 +117,16 @@ impl Addresses {
     pub fn open(dir: &Path) -> Result<Self, Error> {
         let entries = match std::fs::create_dir_all(dir) {
             Ok(()) => Some(std::fs::read_dir(dir).map_err(Error::io("read directory", dir))?),
-            Err(error) if isopod_atomic_file::is_full(&error) => None,
+            Err(error) if isopod_files::atomic::is_full(&error) => None,
             Err(error) => return Err(Error::io("create directory", dir)(error)),
         };
         let mut leases = BTreeMap::new();
         for entry in entries.into_iter().flatten() {
             let path = entry.map_err(Error::io("read directory", dir))?.path();
             let name = path.file_name().and_then(|n| n.to_str()).unwrap_or_default();
-            let lease =
-                std::fs::read(&path).ok().and_then(|bytes| isopod_checksummed::json::from_slice(&bytes).ok());
+            let lease = std::fs::read(&path)
+                .ok()
+                .and_then(|bytes| isopod_files::checksummed::json::from_slice(&bytes).ok());
             match (name.parse::<IpAddr>(), lease) {
                 (Ok(ip), Some(lease)) => {
                     leases.insert(ip, lease);
@@ -178,7 +179,7 @@ impl Addresses {
     fn write(&self, ip: IpAddr, lease: &Lease) -> Result<(), Error> {
         let path = self.dir.join(ip.to_string());
         let temporary = self.dir.join(format!(".{ip}.new"));
-        let bytes = isopod_checksummed::json::to_vec(lease).expect("a lease is plain data");
+        let bytes = isopod_files::checksummed::json::to_vec(lease).expect("a lease is plain data");
         std::fs::create_dir_all(&self.dir).map_err(Error::io("create directory", &self.dir))?;
         std::fs::write(&temporary, bytes).map_err(Error::io("write", &temporary))?;
         let linked = std::fs::hard_link(&temporary, &path);

@@ -28,6 +28,7 @@ pub mod host;
 pub mod host_ports;
 mod keep;
 mod links;
+pub mod load_balancer;
 mod loopback;
 mod neighbours;
 pub mod netns;

@@ -57,8 +57,9 @@ impl LoopbackPorts {
             return;
         }
         let path = self.records.join(&lease.link);
-        let written = std::fs::create_dir_all(&self.records)
-            .and_then(|()| isopod_atomic_file::write(&path, record, isopod_atomic_file::Options::VOLATILE));
+        let written = std::fs::create_dir_all(&self.records).and_then(|()| {
+            isopod_files::atomic::write(&path, record, isopod_files::atomic::Options::VOLATILE)
+        });
         if let Err(error) = written {
             tracing::warn!(path = %path.display(), %error, "failed to record host ports on loopback");
         }

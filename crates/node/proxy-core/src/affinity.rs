@@ -42,10 +42,10 @@ pub fn forget_stale(rules: &Ruleset, protocol: Protocol, remembered: &[AffinityE
 mod tests {
     use super::*;
     use crate::input::{Endpoint, NodeView, Service, ServicePort};
-    use crate::nftables::Script;
     use crate::plan::service_elements;
     use crate::transaction::write_elements;
     use expect_test::expect;
+    use isopod_nftables::Script;
 
     #[test]
     fn affinity_entries_of_removed_endpoints_are_deleted() {

@@ -14,7 +14,7 @@
 
 use crate::input::{Family, NodeView, Protocol};
 use crate::model::affinity_map;
-use crate::nftables::{Constant, Field, Relation, Rule, Statement};
+use isopod_nftables::{Constant, Field, Relation, Rule, Statement};
 use std::fmt;
 
 /// The first slot of the cluster-wide endpoints, at a frontend that also has a list of local ones.
@@ -257,7 +257,7 @@ fn pod_traffic(view: &NodeView, family: Family, relation: Relation) -> Option<St
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nftables::rule_text;
+    use isopod_nftables::rule_text;
 
     /// Each endpoint's share of traffic, computed from the rules' random number ranges.
     fn shares(endpoints: u16) -> Vec<f64> {

@@ -5,7 +5,7 @@
 //!
 //! The nftables backend continues with [`plan::service_elements`] (the map elements that a Service needs on this node)
 //! → [`Ruleset`] (which Service owns each element) → one [`Transaction`], either full ([`Ruleset::render_full`]) or
-//! incremental ([`Ruleset::take_changes`]), as a [script](nftables::Script).
+//! incremental ([`Ruleset::take_changes`]), as a [script](isopod_nftables::Script).
 //!
 //! The userspace backend keeps a [`FrontendTable`] (which Service owns each frontend) and asks a [`Policy`] which
 //! endpoints to try for each client.
@@ -29,14 +29,12 @@ pub mod frontends;
 pub mod input;
 pub mod model;
 pub mod netlink;
-pub mod nftables;
 pub mod plan;
 mod policy;
 pub mod render;
 mod ruleset;
 pub mod switchboard;
 mod transaction;
-pub mod wire;
 
 pub use clients::Clients;
 pub use flows::Flows;

@@ -5,8 +5,8 @@
 use crate::chains::{AffinityChain, Chain};
 use crate::frontends::Frontend;
 use crate::input::{Family, Protocol};
-use crate::nftables::{Constant, ElementData};
 use ipnet::IpNet;
+use isopod_nftables::{Constant, ElementData};
 use std::net::{IpAddr, SocketAddr};
 
 /// A frontend: address, protocol and port. Ordered by protocol first, since some maps are per protocol.

@@ -4,8 +4,8 @@ use crate::TABLE;
 use crate::affinity::AffinityEntry;
 use crate::input::{Family, Protocol};
 use crate::model::affinity_map;
-use crate::nftables::TableFamily;
-use crate::wire::{self, DUMP, text};
+use isopod_nftables::TableFamily;
+use isopod_nftables::wire::{self, DUMP, text};
 use std::net::{IpAddr, SocketAddr};
 
 // linux/netfilter/nfnetlink.h and nf_tables.h
@@ -73,8 +73,8 @@ fn socket_address(of: Family, data: &[u8]) -> Option<(SocketAddr, &[u8])> {
 mod tests {
     use super::*;
     use crate::model::{Key, Tuple, Value};
-    use crate::nftables::Batch;
     use crate::{Change, Transaction};
+    use isopod_nftables::Batch;
 
     #[test]
     fn affinity_entries_round_trip_through_netlink() {

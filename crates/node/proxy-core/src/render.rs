@@ -3,12 +3,12 @@
 use crate::chains::slot_field;
 use crate::input::{Family, NodePortAddresses, NodeView, Protocol};
 use crate::model::affinity_map;
-use crate::nftables::Field::{AnyPort, Destination, OriginalDestination, OriginalPort, Port, Source};
-use crate::nftables::{
+use crate::{HOLD_QUEUE, TABLE};
+use isopod_nftables::Field::{AnyPort, Destination, OriginalDestination, OriginalPort, Port, Source};
+use isopod_nftables::{
     BaseChain, Constant, Field, HookPoint, QueueSupport, Relation, Rule, Script, Set, SetData, SetKind,
     Statement,
 };
-use crate::{HOLD_QUEUE, TABLE};
 
 /// Maximum number of session affinity entries per family and protocol, which bounds kernel memory (about 150 bytes
 /// each). Beyond it, new clients are balanced without affinity.
@@ -192,7 +192,7 @@ fn postrouting(family: Family, bit: u32) -> Vec<Rule> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::nftables::rule_text;
+    use isopod_nftables::rule_text;
 
     #[test]
     fn cidrs_restrict_the_node_port_addresses_of_their_family() {

@@ -3,7 +3,7 @@
 use crate::TABLE;
 use crate::input::{Family, Protocol};
 use crate::model::{Key, Value};
-use crate::nftables::{Element, Script};
+use isopod_nftables::{Element, Script};
 use std::collections::BTreeSet;
 
 /// A change of one element.

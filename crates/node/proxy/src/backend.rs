@@ -144,7 +144,7 @@ pub(crate) async fn start(mode: Mode, view: NodeView) -> Result<Box<dyn Backend>
     Ok(match mode {
         // Existing rules stay until they are replaced, so that a restart drops no connection.
         Mode::Nftables => {
-            isopod_handover::close_unclaimed(isopod_handover::Owner::Services);
+            isopod_connections::handover::close_unclaimed(isopod_connections::handover::Owner::Services);
             let purged = userspace::purge().await;
             purged.map_err(|error| Error::Purge(error.to_string()))?;
             Box::new(Nftables::new(view).await)

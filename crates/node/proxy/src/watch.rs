@@ -285,7 +285,10 @@ pub(crate) async fn run(
         }
     }
     // In a restart the queries wait on the local socket.
-    if mode == Mode::Nftables && !proxier.dns_listening.is_empty() && !isopod_handover::is_restarting() {
+    if mode == Mode::Nftables
+        && !proxier.dns_listening.is_empty()
+        && !isopod_connections::handover::is_restarting()
+    {
         sources.hand_over_dns(config, &mut proxier).await;
     }
     Ok(())

@@ -41,7 +41,7 @@ impl AppArmor {
 
     /// Whether containers can be given profiles.
     pub(crate) fn is_on(&self) -> bool {
-        self.is_enabled() && self.profiles().exists() && !isopod_userns::denies_apparmor()
+        self.is_enabled() && self.profiles().exists() && !isopod_host::userns::denies_apparmor()
     }
 
     /// Whether AppArmor is enabled in the kernel.

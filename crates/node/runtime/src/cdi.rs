@@ -100,7 +100,7 @@ fn read(directory: &Path) -> Vec<Description> {
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).filter(is_description).collect();
     paths.sort();
     let parse = |path: PathBuf| {
-        let text = isopod_trusted_file::read_entry(&path).map_err(|error| error.to_string());
+        let text = isopod_files::trusted::read_entry(&path).map_err(|error| error.to_string());
         let read =
             text.and_then(|text| isopod_api::yaml::from_slice(&text).map_err(|error| error.to_string()));
         read.inspect_err(|error| tracing::warn!(path = %path.display(), error, "failed to load CDI spec"))

@@ -18,8 +18,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use isopod_mount_table::Mount;
-use isopod_userns::{CGROUP_MOUNT, Delegation};
+use isopod_host::mounts::Mount;
+use isopod_host::userns::{CGROUP_MOUNT, Delegation};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -58,11 +58,11 @@ impl Cgroups {
     /// Finds the mounts in `/proc/self/mountinfo`.
     pub fn detect() -> Result<Self, Error> {
         // The mount table of a user namespace also lists the host's mounts, even if they are covered.
-        if let Some(namespace) = isopod_userns::current() {
+        if let Some(namespace) = isopod_host::userns::current() {
             let v2 = (namespace.cgroup != Delegation::Unavailable).then(|| CGROUP_MOUNT.into());
             return Ok(Self { v2, ..Self::default() });
         }
-        let mounts = isopod_mount_table::read().what(|| "read the mount table".to_owned())?;
+        let mounts = isopod_host::mounts::read().what(|| "read the mount table".to_owned())?;
         let found = Self::from_mounts(&mounts);
         if found.v1.is_empty() && found.v2.is_none() {
             return Err(Error::Precondition("no cgroup filesystem is mounted at /sys/fs/cgroup".to_owned()));
@@ -87,7 +87,7 @@ impl Cgroups {
     pub(crate) fn vacate_delegated_root(&self) -> Result<(), Error> {
         // The host's root cgroup has no type, and may have processes.
         let is_delegated =
-            |root: &&PathBuf| isopod_userns::current().is_some() && root.join("cgroup.type").exists();
+            |root: &&PathBuf| isopod_host::userns::current().is_some() && root.join("cgroup.type").exists();
         let Some(root) = self.v2.as_ref().filter(is_delegated) else { return Ok(()) };
         let target = root.join(INIT);
         for _ in 0..VACATE_ATTEMPTS {
@@ -132,7 +132,7 @@ impl Cgroups {
     fn from_mounts(mounts: &[Mount]) -> Self {
         let mut found = Self::default();
         // As for runc, a host is on cgroup v2 even if a program, such as a VPN client, has mounted a v1 controller.
-        let top = isopod_mount_table::containing(mounts, Path::new(CGROUP_MOUNT));
+        let top = isopod_host::mounts::containing(mounts, Path::new(CGROUP_MOUNT));
         found.v2 = top.filter(|mount| mount.fs_type == "cgroup2").map(|mount| mount.point.clone());
         let has_v1_controllers = found.v2.is_none();
         for mount in mounts {
@@ -412,7 +412,7 @@ mod tests {
                       31 25 0:27 / /sys/fs/cgroup/memory rw shared:1 - cgroup cgroup rw,memory\n\
                       32 25 0:28 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,name=systemd\n\
                       33 25 0:29 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
-        let of_table = |table: &str| Cgroups::from_mounts(&isopod_mount_table::parse(table.as_bytes()));
+        let of_table = |table: &str| Cgroups::from_mounts(&isopod_host::mounts::parse(table.as_bytes()));
         let found = of_table(hybrid);
         assert!(!found.is_v2());
         assert_eq!(found.dir("cpuacct", "/a/b"), Some("/sys/fs/cgroup/cpu,cpuacct/a/b".into()));

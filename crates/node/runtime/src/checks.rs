@@ -97,7 +97,7 @@ fn kernel() -> Check {
 }
 
 fn cgroups() -> Check {
-    if let Some(namespace) = isopod_userns::current() {
+    if let Some(namespace) = isopod_host::userns::current() {
         return nested::cgroups(namespace);
     }
     let name = "cgroups";
@@ -160,7 +160,7 @@ fn existing(root: &Path) -> &Path {
 }
 
 fn user_namespaces(root: &Path) -> Check {
-    if let Some(namespace) = isopod_userns::current() {
+    if let Some(namespace) = isopod_host::userns::current() {
         return nested::user_namespace(namespace);
     }
     let name = "user namespaces";
@@ -193,7 +193,7 @@ fn seccomp() -> Check {
 fn apparmor() -> Check {
     let (name, machine) = ("apparmor", AppArmor::of_machine());
     match (machine.is_on(), machine.has_parser()) {
-        (false, _) if machine.is_enabled() && isopod_userns::denies_apparmor() => nested::apparmor(),
+        (false, _) if machine.is_enabled() && isopod_host::userns::denies_apparmor() => nested::apparmor(),
         (false, _) => Check::good(name, "not enabled in the kernel"),
         (true, true) => Check::good(name, "containers are confined by a profile"),
         (true, false) => Check::bad(

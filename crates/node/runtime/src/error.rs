@@ -50,7 +50,7 @@ impl Error {
 
     /// Whether the disk had no free bytes or inodes.
     pub(crate) fn is_disk_full(&self) -> bool {
-        matches!(self, Self::Io { source, .. } if isopod_atomic_file::is_full(source))
+        matches!(self, Self::Io { source, .. } if isopod_files::atomic::is_full(source))
     }
 }
 

@@ -97,7 +97,7 @@ impl Handlers {
 
 /// These programs run as root.
 fn trusted(program: PathBuf) -> Result<PathBuf, Error> {
-    isopod_trusted_file::check(&program).map_err(|e| Error::Precondition(e.to_string()))?;
+    isopod_files::trusted::check(&program).map_err(|e| Error::Precondition(e.to_string()))?;
     Ok(program)
 }
 

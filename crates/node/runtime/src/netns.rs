@@ -31,8 +31,8 @@ pub(crate) fn prepare_host_dir() -> Result<(), Error> {
     std::fs::create_dir_all(HOST_DIR).what(|| format!("create {HOST_DIR}"))?;
     let dir = std::fs::canonicalize(HOST_DIR).what(|| format!("resolve {HOST_DIR}"))?;
     nix::unistd::access(&dir, nix::unistd::AccessFlags::W_OK).what(|| format!("write to {HOST_DIR}"))?;
-    let table = isopod_mount_table::read().what(|| "read the mount table".to_owned())?;
-    if isopod_mount_table::containing(&table, &dir).is_some_and(|mount| mount.is_shared) {
+    let table = isopod_host::mounts::read().what(|| "read the mount table".to_owned())?;
+    if isopod_host::mounts::containing(&table, &dir).is_some_and(|mount| mount.is_shared) {
         return Ok(());
     }
     let share =

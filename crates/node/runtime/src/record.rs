@@ -10,9 +10,9 @@
 
 use std::path::{Path, PathBuf};
 
-use isopod_atomic_file::Options;
-use isopod_checksummed::{json, protobuf};
 use isopod_cri::v1::ContainerConfig;
+use isopod_files::atomic::Options;
+use isopod_files::checksummed::{json, protobuf};
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
 use prost::Message;
@@ -133,7 +133,7 @@ struct Versioned<T> {
 pub(crate) fn save<T: Serialize>(dir: &Path, record: &T) -> Result<(), Error> {
     let bytes = json::to_vec(&Versioned { version: VERSION, record }).map_err(Error::invalid)?;
     let path = dir.join("record.json");
-    isopod_atomic_file::write(&path, bytes, Options::VOLATILE).what(|| format!("write {}", path.display()))
+    isopod_files::atomic::write(&path, bytes, Options::VOLATILE).what(|| format!("write {}", path.display()))
 }
 
 /// Makes a record and its configuration survive a power failure, unless they have been removed.

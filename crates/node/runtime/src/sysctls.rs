@@ -55,7 +55,7 @@ impl Sysctls {
 
 /// All groups, of which a node in a user namespace can name only the mapped ones.
 fn ping_groups() -> String {
-    let mapped = isopod_userns::current().and_then(|namespace| namespace.gids.widest_range());
+    let mapped = isopod_host::userns::current().and_then(|namespace| namespace.gids.widest_range());
     let (first, last) = mapped.unwrap_or((0, PING_GROUP_MAX));
     format!("{first} {}", last.min(PING_GROUP_MAX))
 }

@@ -191,7 +191,7 @@ pub(crate) fn missing(root: &Path) -> Option<String> {
 }
 
 fn probe(root: &Path) -> Result<(), ProbeError<'_>> {
-    if isopod_userns::current().is_some() {
+    if isopod_host::userns::current().is_some() {
         return Err(ProbeError::Nested);
     }
     // Any range works for this probe.

@@ -1,6 +1,6 @@
 //! The counters of each Service. A process is at most one node, so they are global.
 
-use isopod_connection_limits::{Share, Shares};
+use isopod_connections::limits::{Share, Shares};
 use isopod_rules::traffic::{Report, Usage};
 use isopod_rules::turns::namespace_of;
 use parking_lot::Mutex;

@@ -1,80 +1,64 @@
-//! `isopod snapshot`, and the scheduled snapshots of `isopod server`.
+//! `isopod backup`, `isopod volume` and `isopod registry`, and what a server does for them.
 //!
-//! `isopod-snapshot` has the files, their locations and the schedule. This crate turns the flags of the [`command`] and
-//! of [the server](SnapshotFlags) into its values, and prepares the next start of a server that was [`restored`].
+//! A backup has the volumes and objects of a cluster; a snapshot, in `isopod-store-snapshot`, has only its store.
+//! A command owns the repository and its passphrase; nodes only send and receive files, through the API server. The
+//! commands block, because `isopod-backup-repository` does, and wait for each of their requests.
 
 #![warn(missing_docs)]
 
 #[macro_use]
 extern crate isopod_cli;
 
-mod bucket_url;
-pub mod command;
-mod credentials;
-mod k3s_flags;
-mod location_flags;
-pub mod restored;
-mod server_flags;
+pub mod backup;
+mod cluster;
+mod objects;
+mod placement;
+mod progress;
+pub mod registry;
+mod sanitize;
+pub mod volume;
+mod workloads;
 
 use anyhow::Result;
-use isopod_etcd::Engine;
-use isopod_installation::admin;
-use isopod_snapshot::{Owner, Scheduler, Source, socket};
-use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
-use tokio::task::JoinSet;
-use tokio_util::sync::CancellationToken;
+use futures::future::LocalBoxFuture;
+use isopod_client::{Clock, SystemClock};
+use jiff::Timestamp;
 
-pub use bucket_url::BucketFlags;
-pub use server_flags::SnapshotFlags;
-
-/// The delay between attempts to open the control socket.
-const LISTEN_RETRY: Duration = Duration::from_secs(10);
-
-/// Serves the control socket until `shutdown`. The schedule runs only once [`keep_schedule`] is called.
-pub fn serve(
-    data_dir: &Path,
-    owner: Owner,
-    flags: &SnapshotFlags,
-    engine: Arc<Engine>,
-    parts: &mut JoinSet<Result<()>>,
-    shutdown: &CancellationToken,
-) -> Result<Arc<Scheduler>> {
-    let schedule = flags.schedule(data_dir)?;
-    let allows_default = !flags.disable_default_snapshots;
-    // A server writes its kubeconfig once it serves the API, also after a restore to a new machine or an import.
-    if allows_default && !admin::kubeconfig(data_dir).exists() {
-        isopod_snapshot::begin_default_schedule(data_dir)?;
-    }
-    let scheduler = Scheduler::new(data_dir, Source { engine, owner }, schedule, allows_default);
-    let scheduler = Arc::new(scheduler);
-    let mut listener = socket::listen(data_dir);
-    let (data_dir, serving, stop) = (data_dir.to_owned(), scheduler.clone(), shutdown.clone());
-    parts.spawn(async move {
-        // The socket needs an inode, and a server must start without a free one.
-        while let Err(error) = &listener {
-            tracing::warn!(error = error.report(), "failed to open the control socket, retrying");
-            if stop.run_until_cancelled(tokio::time::sleep(LISTEN_RETRY)).await.is_none() {
-                return Ok(());
-            }
-            listener = isopod_blocking::run(|| socket::listen(&data_dir));
-        }
-        isopod_blocking::future(socket::serve(listener?, serving, stop)).await;
-        Ok(())
-    });
-    Ok(scheduler)
+/// Runs a command on a thread that may block.
+fn blocking(command: impl FnOnce() -> Result<()> + Send + 'static) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(async { tokio::task::spawn_blocking(command).await? })
 }
 
-/// Runs the schedule until `shutdown`.
-pub fn keep_schedule(
-    scheduler: Arc<Scheduler>,
-    parts: &mut JoinSet<Result<()>>,
-    shutdown: &CancellationToken,
-) {
-    let stop = shutdown.clone();
-    parts.spawn(async move {
-        isopod_blocking::future(async move { scheduler.run(&stop).await }).await;
-        Ok(())
-    });
+/// Waits for a request on that thread.
+fn wait<T>(request: impl Future<Output = T>) -> T {
+    tokio::runtime::Handle::current().block_on(request)
+}
+
+fn now() -> Timestamp {
+    SystemClock.now()
+}
+
+/// The formats of a list.
+#[derive(clap::ValueEnum, Debug, Clone, Copy, PartialEq, Eq)]
+enum Output {
+    Table,
+    Json,
+}
+
+/// Parses the name of a namespace, which becomes part of paths.
+fn namespace_name(text: &str) -> Result<String, String> {
+    match isopod_api::names::is_dns1123_label(text).into_iter().next() {
+        Some(fault) => Err(fault),
+        None => Ok(text.to_owned()),
+    }
+}
+
+/// Parses a name that becomes a key of a Secret, or a tag of a snapshot.
+fn subdomain_name(text: &str) -> Result<String, String> {
+    isopod_api::names::is_dns1123_subdomain(text).into_iter().next().map_or_else(|| Ok(text.to_owned()), Err)
+}
+
+/// `NAMESPACE/NAME` of a claim that is given with or without its namespace.
+fn claim_label(claim: &str, namespace: Option<&str>) -> String {
+    if claim.contains('/') { claim.to_owned() } else { format!("{}/{claim}", namespace.unwrap_or("default")) }
 }

@@ -10,7 +10,7 @@ const BYTES_MAX: u64 = 4 << 20;
 
 /// Reads the file that `flag` names, unless another user controls it.
 pub fn bytes(flag: &str, path: &Path) -> Result<Vec<u8>> {
-    read(flag, path, isopod_trusted_file::open(path))
+    read(flag, path, isopod_files::trusted::open(path))
 }
 
 /// Like [`bytes`], but `-` is standard input.
@@ -142,7 +142,7 @@ pub fn files(flag: &str, path: &Path, extensions: &[&str]) -> Result<Vec<PathBuf
         extensions.iter().any(|known| extension == *known) && !file.is_dir()
     });
     files.sort();
-    files.iter().try_for_each(|file| isopod_trusted_file::check_entry(file)).with_context(location)?;
+    files.iter().try_for_each(|file| isopod_files::trusted::check_entry(file)).with_context(location)?;
     Ok(files)
 }
 

@@ -1,13 +1,13 @@
 //! Passes the listening sockets to the next program of a server or agent, if that can take them.
 //!
-//! A release that does not know the [protocol](isopod_handover) binds its ports itself, and would leak inherited
+//! A release that does not know the [protocol](isopod_connections::handover) binds its ports itself, and would leak inherited
 //! descriptors into containers. Every other binary is therefore asked first, and gets no socket unless it answers.
 #![allow(
     unsafe_code,
     reason = "changes the environment and takes over descriptors while there is one thread"
 )]
 
-use isopod_handover::{Export, Notifier, PROTOCOL, Supervisor};
+use isopod_connections::handover::{Export, Notifier, PROTOCOL, Supervisor};
 use isopod_runtime::open_files;
 use nix::poll::{PollFd, PollFlags, poll};
 use std::io::{self, Read};
@@ -34,7 +34,7 @@ const SYSTEMD_TIME_MAX: Duration = Duration::from_secs(2);
 /// Takes over the sockets of the previous program, if any. Must be called once, before the process has another thread or
 /// a child.
 pub fn inherit() {
-    isopod_handover::enable();
+    isopod_connections::handover::enable();
     if let Err(error) = inherit_from_program().and_then(|()| inherit_from_systemd()) {
         // Logging has not started yet.
         eprintln!("warning: failed to take over the listening sockets: {error}");
@@ -46,7 +46,7 @@ fn inherit_from_program() -> io::Result<()> {
         return Ok(());
     };
     // SAFETY: nothing has taken the inherited descriptors, and without the variable this does not happen again.
-    unsafe { isopod_handover::import(manifest) }
+    unsafe { isopod_connections::handover::import(manifest) }
 }
 
 fn inherit_from_systemd() -> io::Result<()> {
@@ -67,7 +67,7 @@ fn take_variable(name: &str) -> Option<String> {
 
 /// Whether the SIGTERM is part of a `systemctl restart`, during which systemd can keep the sockets.
 pub(crate) async fn is_restarted_by_systemd() -> bool {
-    if !isopod_handover::is_enabled() || std::env::var_os("NOTIFY_SOCKET").is_none() {
+    if !isopod_connections::handover::is_enabled() || std::env::var_os("NOTIFY_SOCKET").is_none() {
         return false;
     }
     let answer = tokio::time::timeout(SYSTEMD_TIME_MAX, crate::systemd::is_restarting_with_store()).await;
@@ -80,7 +80,9 @@ pub(crate) async fn is_restarted_by_systemd() -> bool {
 /// Leaves the sockets with systemd if it restarts the service. For a process that is about to
 /// exit.
 pub fn leave_to_systemd() {
-    if let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|_| isopod_handover::is_restarting()) {
+    if let Some(socket) =
+        std::env::var_os("NOTIFY_SOCKET").filter(|_| isopod_connections::handover::is_restarting())
+    {
         prepare(&Command::new(crate::restart::program()), || Notifier::new(&socket)?.store_sockets());
     }
 }
@@ -89,7 +91,7 @@ pub fn leave_to_systemd() {
 pub(crate) fn close_unclaimed_later() {
     tokio::spawn(async {
         tokio::time::sleep(CLAIM_TIME_MAX).await;
-        isopod_handover::close_all_unclaimed();
+        isopod_connections::handover::close_all_unclaimed();
     });
 }
 
@@ -113,7 +115,7 @@ pub fn spawn(mut command: Command) -> io::Result<(Child, Option<Supervisor>)> {
     if let Some(export) = &export {
         command.env(VARIABLE, export.manifest().to_string());
     } else {
-        isopod_handover::close_all_unclaimed();
+        isopod_connections::handover::close_all_unclaimed();
     }
     open_files::restore();
     let child = tokio::process::Command::from(command).spawn();

@@ -1,6 +1,6 @@
 //! Tells the service manager that the process is ready, and that it is still alive; see sd_notify(3).
 
-use isopod_handover::Notifier;
+use isopod_connections::handover::Notifier;
 use tracing::warn;
 
 /// Notifies systemd of readiness (`Type=notify`), if it is waiting.

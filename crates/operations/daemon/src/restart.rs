@@ -86,7 +86,7 @@ pub fn request(command: Command, patience: Duration) {
     let (Ok(mut terminate), Ok(mut interrupt)) = signals else { return REQUESTED.notify_one() };
     isopod_blocking::spawn(async move {
         let stop = async {
-            isopod_handover::drain().await;
+            isopod_connections::handover::drain().await;
             REQUESTED.notify_one();
             tokio::time::sleep(patience).await;
         };
@@ -111,18 +111,18 @@ fn withdraw_request() {
 /// Makes the process exit instead of restarting.
 pub fn cancel() {
     withdraw_request();
-    if !isopod_handover::is_recalled() {
-        isopod_handover::disable();
+    if !isopod_connections::handover::is_recalled() {
+        isopod_connections::handover::disable();
     }
 }
 
 /// Handles SIGTERM. If a trial's supervisor or systemd is restarting the node, the requests in flight finish first.
 pub async fn terminate() {
     withdraw_request();
-    if isopod_handover::is_recalled() || handover::is_restarted_by_systemd().await {
-        isopod_handover::drain().await;
+    if isopod_connections::handover::is_recalled() || handover::is_restarted_by_systemd().await {
+        isopod_connections::handover::drain().await;
     } else {
-        isopod_handover::disable();
+        isopod_connections::handover::disable();
     }
 }
 

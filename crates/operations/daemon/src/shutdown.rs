@@ -40,7 +40,7 @@ pub async fn until_one_ends(mut parts: JoinSet<Result<()>>, shutdown: &Cancellat
         ended = parts.join_next() => ended,
     };
     if !shutdown.is_cancelled() {
-        isopod_handover::leave_to_supervisor();
+        isopod_connections::handover::leave_to_supervisor();
     }
     shutdown.cancel();
     while parts.join_next().await.is_some() {}

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::Args;
+use isopod_host::name_service::users::User;
 use isopod_membership::user_kubeconfig::Files;
-use isopod_name_service::users::User;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 
 use crate::directories::Directories;

@@ -2,8 +2,8 @@
 
 use crate::{foreign_entries, process};
 use anyhow::{Context, Result, bail};
-use isopod_kubelet::LOCAL_VOLUME_DIR;
-use isopod_mount_table::Mount;
+use isopod_host::mounts::Mount;
+use isopod_rules::local_volumes::LOCAL_VOLUME_DIR;
 use nix::fcntl::{Flock, FlockArg};
 use nix::unistd::geteuid;
 use std::fs::File;
@@ -133,14 +133,14 @@ pub fn require_ours(path: &Path) -> Result<()> {
 
 /// The mount points of the administrator's own disks in the data directory, resolved.
 pub fn disks(path: &Path) -> Vec<PathBuf> {
-    let (Ok(path), Ok(table)) = (path.canonicalize(), isopod_mount_table::read()) else { return Vec::new() };
+    let (Ok(path), Ok(table)) = (path.canonicalize(), isopod_host::mounts::read()) else { return Vec::new() };
     disks_in(&table, &path)
 }
 
 /// Those are its entries, and the directory of local volumes or of one volume. The kubelet may bind its own directory to
 /// itself; all its other mounts and the runtime's are deeper.
 fn disks_in(table: &[Mount], path: &Path) -> Vec<PathBuf> {
-    let (around, volumes) = (isopod_mount_table::containing(table, path), path.join(LOCAL_VOLUME_DIR));
+    let (around, volumes) = (isopod_host::mounts::containing(table, path), path.join(LOCAL_VOLUME_DIR));
     let is_bound_to_itself = |mount: &Mount| {
         around.is_some_and(|around| {
             let below = mount.point.strip_prefix(&around.point);
@@ -207,7 +207,7 @@ mod tests {
                      3 1 8:2 / /data/etcd rw - ext4 b rw\n\
                      4 2 8:1 /large /data/kubelet/local-volumes rw - ext4 a rw\n\
                      5 2 8:1 /large/pvc /data/kubelet/pods/uid/volumes/local/pvc rw - ext4 a rw\n";
-        let disks = disks_in(&isopod_mount_table::parse(table.as_bytes()), Path::new("/data"));
+        let disks = disks_in(&isopod_host::mounts::parse(table.as_bytes()), Path::new("/data"));
         assert_eq!(disks, ["/data/etcd", "/data/kubelet/local-volumes"].map(PathBuf::from));
     }
 

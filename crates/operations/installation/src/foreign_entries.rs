@@ -3,7 +3,7 @@
 //! Its entries are checked once, here, and not each time that one is read: the directory is closed to others afterwards.
 
 use anyhow::{Context, Result};
-use isopod_trusted_file::{Untrusted, check, check_entry};
+use isopod_files::trusted::{Untrusted, check, check_entry};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
@@ -48,7 +48,8 @@ pub fn refuse(directory: &Path) -> Result<()> {
     {
         let path = resolved.join(entry.file_name());
         // The usual check would stop at the mode of the directory or its ancestor, which `require_safe_place` judges.
-        let checked = if is_misplaced { isopod_trusted_file::check_owner(&path) } else { check_entry(&path) };
+        let checked =
+            if is_misplaced { isopod_files::trusted::check_owner(&path) } else { check_entry(&path) };
         let Err(error) = checked else { continue };
         match Untrusted::of(&error) {
             // Earlier releases left some modes to the umask.

@@ -45,7 +45,7 @@ impl NodeRecord {
     pub fn read(data_dir: &Path) -> Result<Option<Self>> {
         let path = data_dir.join(FILE);
         match std::fs::read(&path) {
-            Ok(bytes) => isopod_checksummed::json::from_slice(&bytes).with_context(|| {
+            Ok(bytes) => isopod_files::checksummed::json::from_slice(&bytes).with_context(|| {
                 format!("{} is corrupt: remove it, and start with the original flags", path.display())
             }),
             Err(error) => match error.kind() {
@@ -66,7 +66,10 @@ impl NodeRecord {
         if Self::read(data_dir)?.as_ref() == Some(self) {
             return Ok(());
         }
-        Ok(isopod_pki::write_private(&data_dir.join(FILE), &isopod_checksummed::json::to_vec_pretty(self)?)?)
+        Ok(isopod_pki::write_private(
+            &data_dir.join(FILE),
+            &isopod_files::checksummed::json::to_vec_pretty(self)?,
+        )?)
     }
 
     /// Lets the next start choose other values, because a snapshot was restored.

@@ -160,10 +160,10 @@ pub fn pause(time: Duration) {
 pub fn write_pid_file(data_dir: &Path) -> Result<()> {
     let Process { pid, start } = Process::own()?;
     let file = path(data_dir);
-    isopod_atomic_file::write_reserved(
+    isopod_files::atomic::write_reserved(
         &file,
         format!("{pid} {start}\n"),
-        isopod_atomic_file::Options::PRIVATE,
+        isopod_files::atomic::Options::PRIVATE,
     )
     .with_context(|| format!("failed to write {}", file.display()))
 }
@@ -175,7 +175,7 @@ pub fn started_at(data_dir: &Path) -> Option<SystemTime> {
 
 /// Removes the pid file.
 pub fn remove_pid_file(data_dir: &Path) {
-    let _ = isopod_atomic_file::remove_reserved(&path(data_dir));
+    let _ = isopod_files::atomic::remove_reserved(&path(data_dir));
 }
 
 #[cfg(test)]

@@ -5,8 +5,8 @@
 
 use anyhow::{Context, Result, bail};
 use futures::future::LocalBoxFuture;
+use isopod_client::node_certificate::SERVING_FILE;
 use isopod_client::{Clock, SystemClock};
-use isopod_kubelet::certificates::SERVING_FILE;
 use isopod_membership::Join;
 use serde::{Deserialize, Serialize};
 use std::io::ErrorKind;
@@ -55,13 +55,13 @@ impl Request {
             return Ok(None);
         }
         let bytes = std::fs::read(&path).with_context(|| format!("failed to read {}", path.display()))?;
-        isopod_checksummed::json::from_slice(&bytes)
+        isopod_files::checksummed::json::from_slice(&bytes)
             .with_context(|| format!("{} is corrupt: remove it", path.display()))
     }
 
     /// Leaves the request for the next start.
     pub fn write(&self, data_dir: &Path) -> Result<()> {
-        Ok(isopod_pki::write_private(&path(data_dir), &isopod_checksummed::json::to_vec(self)?)?)
+        Ok(isopod_pki::write_private(&path(data_dir), &isopod_files::checksummed::json::to_vec(self)?)?)
     }
 
     /// The server and the parsed token.

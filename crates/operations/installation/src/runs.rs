@@ -53,8 +53,9 @@ impl Run {
         let line = |crash: &Crash| format!("{} {} {}\n", crash.at.as_second(), crash.signal, crash.commit);
         let mut text: String = kept.iter().map(line).collect();
         text += &format!("{} {STARTED} {commit} {} {own}\n", now.as_second(), boot());
-        let options = isopod_atomic_file::Options { mode: 0o600, ..isopod_atomic_file::Options::VOLATILE };
-        isopod_atomic_file::write(&path, text, options)?;
+        let options =
+            isopod_files::atomic::Options { mode: 0o600, ..isopod_files::atomic::Options::VOLATILE };
+        isopod_files::atomic::write(&path, text, options)?;
         Ok(Self { file: File::options().append(true).open(path)?, commit })
     }
 

@@ -59,7 +59,7 @@ impl SavedFlags {
 
     /// The flags in a file; none if it does not exist.
     pub fn read(path: &Path) -> Result<Self> {
-        match isopod_trusted_file::read_entry(path) {
+        match isopod_files::trusted::read_entry(path) {
             Ok(bytes) => serde_json::from_slice(&bytes).with_context(|| {
                 format!("{} is corrupt: remove it and pass the flags again", path.display())
             }),

@@ -12,6 +12,7 @@ extern crate isopod_cli;
 pub mod background;
 pub mod check;
 pub mod down;
+pub mod node_ip;
 mod purge;
 pub mod rejoin;
 pub mod service;

@@ -5,8 +5,9 @@ use isopod_cli::output::{self, size};
 use isopod_installation::data_dir;
 use isopod_installation::node_record::NodeRecord;
 use isopod_installation::process::Process;
-use isopod_kubelet::{LOCAL_VOLUME_DIR, LocalVolume};
+use isopod_kubelet::LocalVolume;
 use isopod_membership::members::{self, Health, MemberState};
+use isopod_rules::local_volumes::LOCAL_VOLUME_DIR;
 use std::io::IsTerminal;
 use std::path::Path;
 

@@ -53,7 +53,7 @@ pub fn wait_ready<'a>(
 /// Asks with the node's own identity. The Ready condition outlives a short stop, so the node's lease must also have been
 /// renewed after `since`.
 async fn check_ready(data_dir: &Path, joined: &Joined, since: Timestamp) -> Result<()> {
-    let path = data_dir.join("kubelet").join(isopod_kubelet::certificates::CLIENT_FILE);
+    let path = data_dir.join("kubelet").join(isopod_client::node_certificate::CLIENT_FILE);
     let pem = std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     let servers = Servers::new(joined.config()?)?;
     servers.set_certificate(&pem, &pem)?;

@@ -239,7 +239,7 @@ fn node_status(node: &Node) -> NodeStatus {
         pressure: pressure.map(|condition| condition.type_.clone()).collect(),
         disk_fault: conditions
             .iter()
-            .find(|c| c.reason.as_deref() == Some(isopod_kubelet::DISK_FAULT_REASON))
+            .find(|c| c.reason.as_deref() == Some(isopod_rules::node::DISK_FAULT_REASON))
             .and_then(|c| c.message.clone()),
     }
 }
@@ -258,7 +258,7 @@ async fn agent(report: &mut Report, data_dir: &Path, joined: &Joined, deadline: 
 
 /// An agent's Node from the first server that answers, and a connection to that server with the node's identity.
 pub async fn own_node(data_dir: &Path, joined: &Joined) -> Result<(Servers, Node)> {
-    let path = data_dir.join("kubelet").join(isopod_kubelet::certificates::CLIENT_FILE);
+    let path = data_dir.join("kubelet").join(isopod_client::node_certificate::CLIENT_FILE);
     let pem = std::fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
     let mut requests = JoinSet::new();
     for url in &joined.servers {

@@ -22,6 +22,7 @@ mod report;
 mod served_certificates;
 mod snapshots;
 mod store;
+pub mod support_bundle;
 pub mod text;
 pub mod top;
 mod virtual_ips;

@@ -2,13 +2,13 @@
 
 use crate::report::{AddonStatus, CertificateStatus, DiskStatus, Hints, ProcessStatus};
 use isopod_addons::{FileState, Inventory};
+use isopod_client::node_certificate::{CLIENT_FILE, SERVING_FILE};
 use isopod_installation::directories::Directories;
 use isopod_installation::node::shim_pids;
 use isopod_installation::process::{self, Process};
 use isopod_installation::role::Role;
 use isopod_installation::run_dir;
 use isopod_installation::service::{self, Service};
-use isopod_kubelet::certificates::{CLIENT_FILE, SERVING_FILE};
 use jiff::Timestamp;
 use std::path::Path;
 use x509_parser::prelude::{FromDer, X509Certificate};

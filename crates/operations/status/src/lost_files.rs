@@ -55,7 +55,7 @@ impl LostFiles {
             if lost.is_empty() && has_other_wal(pid, &data_dir.join("etcd")) {
                 lost.push(Self::ReplacedStore(data_dir.join("etcd")));
             }
-            let damage = isopod_snapshot::check_keys(&data_dir.join("pki")).err();
+            let damage = isopod_store_snapshot::check_keys(&data_dir.join("pki")).err();
             lost.extend(damage.map(|error| Self::DamagedKey(error.to_string())));
             lost.extend(isopod_pki::missing_keys(&data_dir.join("pki")).into_iter().next().map(Self::Keys));
         }

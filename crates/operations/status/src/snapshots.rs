@@ -2,7 +2,7 @@
 
 use crate::report::SnapshotStatus;
 use anyhow::Result;
-use isopod_snapshot::{Name, SnapshotLocation, ask, default_directory};
+use isopod_store_snapshot::{Name, SnapshotLocation, ask, default_directory};
 use jiff::Timestamp;
 use std::path::Path;
 

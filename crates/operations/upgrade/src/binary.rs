@@ -1,7 +1,7 @@
 //! Binaries by digest and architecture, and the copies of them that a node keeps in its data directory.
 
 use anyhow::{Context, Result, bail, ensure};
-use isopod_atomic_file::{Durability, Options};
+use isopod_files::atomic::{Durability, Options};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs::File;
@@ -162,7 +162,7 @@ fn keep_label(old: &Path, new: &File) -> std::io::Result<()> {
 
 /// Replaces `to` by renaming, since shims still run the old file.
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    let copied = isopod_atomic_file::write_with(to, EXECUTABLE, |file| {
+    let copied = isopod_files::atomic::write_with(to, EXECUTABLE, |file| {
         std::io::copy(&mut File::open(from)?, file)?;
         keep_label(to, file)?;
         file.set_permissions(std::fs::Permissions::from_mode(EXECUTABLE.mode))

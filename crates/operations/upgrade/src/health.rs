@@ -107,7 +107,7 @@ impl LocalNode {
         let read = |name: &str| read_text(&self.data_dir.join(name));
         let (certificate, key) = match &self.joined {
             Some(_) => {
-                let pem = read(&format!("kubelet/{}", isopod_kubelet::certificates::CLIENT_FILE))?;
+                let pem = read(&format!("kubelet/{}", isopod_client::node_certificate::CLIENT_FILE))?;
                 (pem.clone(), pem)
             }
             None => (read("pki/kubelet-client.crt")?, read("pki/kubelet-client.key")?),

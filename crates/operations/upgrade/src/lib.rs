@@ -45,7 +45,7 @@ use isopod_api::release::Release;
 use isopod_installation::directories::Directories;
 use isopod_installation::process::Process;
 use isopod_installation::{data_dir, role};
-use isopod_snapshot::{Name, Protection, SnapshotLocation, ask, default_directory, finish, prune};
+use isopod_store_snapshot::{Name, Protection, SnapshotLocation, ask, default_directory, finish, prune};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;

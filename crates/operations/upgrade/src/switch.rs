@@ -85,7 +85,7 @@ impl Switch {
 
     /// A damaged record counts as none, since it must not keep the node from starting.
     pub(super) fn load(data_dir: &Path) -> Option<Self> {
-        serde_json::from_slice(&isopod_trusted_file::read_below(data_dir, &path(data_dir)).ok()?).ok()
+        serde_json::from_slice(&isopod_files::trusted::read_below(data_dir, &path(data_dir)).ok()?).ok()
     }
 
     /// The switch that has been requested and has not ended.

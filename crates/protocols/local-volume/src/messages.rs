@@ -10,7 +10,7 @@
 //! | `POST replace` | [`ReplaceOptions`] | | the new path of the old files, or nothing |
 //! | `POST digest` | | the rest of the last response, or nothing | 32 bytes, and the hashes of the files |
 //!
-//! Options are JSON in the header [`OPTIONS`]. Trees, known files and hashes are those of `isopod-tree-transfer`.
+//! Options are JSON in the header [`OPTIONS`]. Trees, known files and hashes are those of `isopod_dir_tree::transfer`.
 //! A missing directory is `410 Gone`, since `404` is what an earlier release answers to all of these.
 
 use serde::{Deserialize, Serialize};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut};
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
-use isopod_liveness::dispatch::ChannelExecutor;
+use isopod_connections::liveness::dispatch::ChannelExecutor;
 use tonic::Code;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::uri::PathAndQuery;

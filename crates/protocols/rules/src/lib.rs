@@ -12,6 +12,8 @@
 mod arbitrary;
 pub mod cgroup;
 pub mod classes;
+pub mod cron;
+pub mod csi_translation;
 pub mod devices;
 pub mod host_ports;
 pub mod labels;

@@ -9,6 +9,9 @@ use k8s_openapi::api::core::v1::{
 
 use crate::volumes::PROVISIONED_BY;
 
+/// The default directory of a node's volumes, below isopod's data directory.
+pub const LOCAL_VOLUME_DIR: &str = "kubelet/local-volumes";
+
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 /// Whether the built-in provisioner created the volume.

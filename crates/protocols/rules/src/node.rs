@@ -1,9 +1,39 @@
-//! The conditions and the zone of a node, as upstream's `component-helpers/node`.
+//! The conditions, labels and zone of a node, as upstream's `component-helpers/node`.
 
 use std::collections::BTreeMap;
 
 use isopod_api::well_known::FAKE_NODE;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, NodeStatus};
+
+/// The reason of the `Ready` condition while the node's disk is faulty.
+pub const DISK_FAULT_REASON: &str = "DiskFault";
+
+/// The only labels in Kubernetes' own domains that a kubelet may set on its node.
+const KUBELET_LABELS: &[&str] = &[
+    "beta.kubernetes.io/arch",
+    "beta.kubernetes.io/instance-type",
+    "beta.kubernetes.io/os",
+    "failure-domain.beta.kubernetes.io/region",
+    "failure-domain.beta.kubernetes.io/zone",
+    "kubernetes.io/arch",
+    "kubernetes.io/hostname",
+    "kubernetes.io/os",
+    "node.kubernetes.io/instance-type",
+    "node.kubernetes.io/windows-build",
+    "topology.kubernetes.io/region",
+    "topology.kubernetes.io/zone",
+];
+
+/// Whether a kubelet may not set this label on its node.
+pub fn is_forbidden_label(label: &str) -> bool {
+    let Some((domain, _)) = label.split_once('/') else { return false };
+    let within = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
+    if within("node-restriction.kubernetes.io") {
+        return true;
+    }
+    let kubelets = within("kubelet.kubernetes.io") || within("node.kubernetes.io");
+    (within("kubernetes.io") || within("k8s.io")) && !kubelets && !KUBELET_LABELS.contains(&label)
+}
 
 fn condition_in<'a>(status: &'a NodeStatus, kind: &str) -> Option<&'a NodeCondition> {
     status.conditions.as_ref()?.iter().find(|condition| condition.type_ == kind)

@@ -1,12 +1,15 @@
-//! Walks, measures, limits and removes directory trees that containers wrote, and opens the files in them.
+//! Walks, measures, limits, [copies](copy), [transfers](transfer) and removes directory trees that containers wrote, and opens
+//! the files in them.
 //!
 //! A container can nest directories beyond the limits on path length, open files and stack size. So traversal uses file
 //! descriptors, keeps few open at once, and does not recurse. It follows no symlinks and crosses no mount points.
 
+pub mod copy;
 mod held;
 mod quota;
 mod regular;
 mod remove;
+pub mod transfer;
 mod walk;
 
 use std::ffi::CStr;

@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::Duration;
 
-use isopod_atomic_file::{Durability, Options, write_with};
+use isopod_files::atomic::{Durability, Options, write_with};
 use jiff::Timestamp;
 
 use crate::authority::{Authority, pair_paths};

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
-use isopod_atomic_file::Options;
+use isopod_files::atomic::Options;
 
 use crate::error::Error;
 
@@ -28,7 +28,7 @@ pub fn make_directory(path: &Path) -> Result<(), Error> {
 /// # Errors
 /// The directory is not writable or the disk is full. The old content is then unchanged.
 pub fn write_private(path: &Path, content: &[u8]) -> Result<(), Error> {
-    isopod_atomic_file::write(path, content, Options::PRIVATE).map_err(io("write", path))
+    isopod_files::atomic::write(path, content, Options::PRIVATE).map_err(io("write", path))
 }
 
 /// The content, or `None` when there is no such file.

@@ -28,6 +28,7 @@ mod files;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod handshake_log;
+pub mod jwt;
 pub mod key;
 mod key_pair;
 mod kubeconfig;

@@ -41,7 +41,8 @@ impl Settings {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&self, path: &Path) -> Result<(), Error> {
-        let text = isopod_checksummed::json::to_vec_pretty(self).map_err(|error| corrupt(path, &error))?;
+        let text =
+            isopod_files::checksummed::json::to_vec_pretty(self).map_err(|error| corrupt(path, &error))?;
         write_private(path, &text)
     }
 
@@ -51,7 +52,7 @@ impl Settings {
     /// The file cannot be read, or holds something else.
     pub fn read(path: &Path) -> Result<Option<Self>, Error> {
         let text = read(path)?;
-        text.map(|text| isopod_checksummed::json::from_slice(&text))
+        text.map(|text| isopod_files::checksummed::json::from_slice(&text))
             .transpose()
             .map_err(|error| corrupt(path, &error))
     }

@@ -153,7 +153,7 @@ fn branches(schema: &Value, exempt: Exempt, at: &Path, errors: &mut ErrorList) {
     }
     let pattern = text(schema, "pattern");
     if !pattern.is_empty()
-        && let Err(error) = isopod_go_regex::Regex::new(pattern)
+        && let Err(error) = isopod_cel::go_regex::Regex::new(pattern)
     {
         let detail = format!("must be a valid regular expression, but isn't: error parsing regexp: {error}");
         errors.push(Error::invalid(&at.child("pattern"), pattern, detail));

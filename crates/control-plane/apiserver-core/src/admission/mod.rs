@@ -45,9 +45,7 @@ pub mod webhook;
 
 pub use device_admin_access::DEVICE_ADMIN_ACCESS;
 pub use matching::{Criteria, NamespaceMatch};
-pub use node_restriction::{
-    TokenDenial, is_forbidden as is_forbidden_node_label, node_of, token as node_may_request_token,
-};
+pub use node_restriction::{TokenDenial, node_of, token as node_may_request_token};
 pub use node_restriction_certificates::{PodCertificateSubjects, node_may_request_pod_certificate};
 pub use phase::AdmissionPhase;
 pub use plugin::{Handler, Lookup, Plugin, Query, View};

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use isopod_api::Value;
 use isopod_api::identity::{GROUP_NODES, NODE_PREFIX, UserInfo};
 use isopod_api::status::Status;
+use isopod_rules::node::is_forbidden_label;
 
 use super::node_restriction_pods::{pods, pods_needs};
 use super::value::{list, text};
@@ -72,12 +73,12 @@ fn nodes(request: &Request<'_>, node: &str) -> Result<(), Status> {
     let changed = changed_labels(new, old);
     let refused = |why: String| Err(request.forbidden(format!("node {node:?} is not allowed to {why}")));
     if request.operation == Operation::Create {
-        let forbidden: Vec<&str> = changed.into_iter().filter(|label| is_forbidden(label)).collect();
+        let forbidden: Vec<&str> = changed.into_iter().filter(|label| is_forbidden_label(label)).collect();
         if !forbidden.is_empty() {
             return refused(format!("set the following labels: {}", forbidden.join(", ")));
         }
     } else if request.operation == Operation::Update {
-        let forbidden: Vec<&str> = changed.into_iter().filter(|label| is_forbidden(label)).collect();
+        let forbidden: Vec<&str> = changed.into_iter().filter(|label| is_forbidden_label(label)).collect();
         if !forbidden.is_empty() {
             return refused(format!("modify labels: {}", forbidden.join(", ")));
         }
@@ -128,34 +129,6 @@ fn changed_labels<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
     keys.map(|key| key.as_str())
         .filter(|key| labels(new).and_then(|l| l.get(key)) != labels(old).and_then(|l| l.get(key)))
         .collect()
-}
-
-/// The only labels in Kubernetes' own domains that a kubelet may set on its node.
-const ALLOWED: &[&str] = &[
-    "beta.kubernetes.io/arch",
-    "beta.kubernetes.io/instance-type",
-    "beta.kubernetes.io/os",
-    "failure-domain.beta.kubernetes.io/region",
-    "failure-domain.beta.kubernetes.io/zone",
-    "kubernetes.io/arch",
-    "kubernetes.io/hostname",
-    "kubernetes.io/os",
-    "node.kubernetes.io/instance-type",
-    "node.kubernetes.io/windows-build",
-    "topology.kubernetes.io/region",
-    "topology.kubernetes.io/zone",
-];
-
-/// Whether a kubelet may not set this label on its node.
-#[must_use]
-pub fn is_forbidden(label: &str) -> bool {
-    let Some((domain, _)) = label.split_once('/') else { return false };
-    let within = |parent: &str| domain == parent || domain.ends_with(&format!(".{parent}"));
-    if within("node-restriction.kubernetes.io") {
-        return true;
-    }
-    let kubelets = within("kubelet.kubernetes.io") || within("node.kubernetes.io");
-    (within("kubernetes.io") || within("k8s.io")) && !kubelets && !ALLOWED.contains(&label)
 }
 
 /// A node may change only what volume expansion changes: capacity, conditions and related fields.

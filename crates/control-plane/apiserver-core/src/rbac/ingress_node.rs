@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn kubelet_cannot_set_the_ingress_node_label() {
-        assert!(crate::admission::is_forbidden_node_label(INGRESS_NODE));
+        assert!(isopod_rules::node::is_forbidden_label(INGRESS_NODE));
     }
 
     #[test]

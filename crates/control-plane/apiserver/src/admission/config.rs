@@ -284,7 +284,7 @@ impl Config {
 }
 
 fn read(path: &Path) -> Result<Value, ConfigError> {
-    let bytes = isopod_trusted_file::read(path)
+    let bytes = isopod_files::trusted::read(path)
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     yaml::from_slice(&bytes).map_err(|source| ConfigError::Parse { path: path.to_owned(), source })
 }

@@ -13,7 +13,7 @@ use hyper::upgrade::OnUpgrade;
 use isopod_api::status::Status;
 use isopod_apiserver_core::apiservices::is_available;
 use isopod_component_server::query::percent_decode;
-use isopod_traces::Span;
+use isopod_component_server::traces::Span;
 use rand::seq::IndexedRandom as _;
 
 use super::error::RemoteError;

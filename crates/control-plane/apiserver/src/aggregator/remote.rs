@@ -17,8 +17,8 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::apiservices::{Reference, endpoints};
+use isopod_connections::liveness::dispatch::{self, GuardedSender};
 use isopod_http_connection::client::{declare_empty_body, handshake};
-use isopod_liveness::dispatch::{self, GuardedSender};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
@@ -251,8 +251,8 @@ impl Remote {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
-            .keep_alive_interval(isopod_liveness::PING_INTERVAL)
-            .keep_alive_timeout(isopod_liveness::PING_TIMEOUT);
+            .keep_alive_interval(isopod_connections::liveness::PING_INTERVAL)
+            .keep_alive_timeout(isopod_connections::liveness::PING_TIMEOUT);
         let (shared, connection) = builder.handshake(TokioIo::new(stream)).await?;
         let (mut shared, connection) = dispatch::guard(shared, connection);
         tokio::spawn(connection);

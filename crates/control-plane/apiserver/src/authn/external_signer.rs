@@ -14,7 +14,7 @@ use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use futures::future::BoxFuture;
 use isopod_client::{Clock, SystemClock};
-use isopod_jwt::Algorithm;
+use isopod_pki::jwt::Algorithm;
 use isopod_plugin_api::external_jwt::{
     self as api, EmptyRequest, FetchKeysResponse, MetadataResponse, SignJwtRequest, SignJwtResponse,
 };
@@ -85,7 +85,7 @@ pub enum SignerError {
         /// The key's ID.
         id: String,
         /// What is wrong with it.
-        reason: isopod_jwt::KeyError,
+        reason: isopod_pki::jwt::KeyError,
     },
     /// The header is not base64url, or not JSON with only `alg`, `kid` and `typ`.
     #[error("invalid JWT header: {0}")]

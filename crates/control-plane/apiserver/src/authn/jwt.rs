@@ -4,7 +4,7 @@
 //! but cannot select another method (no `none`, no public key as a MAC key).
 
 use isopod_api::{Value, json};
-use isopod_jwt::Jws;
+use isopod_pki::jwt::Jws;
 
 use super::keys::{KeyError, SigningKey};
 
@@ -16,7 +16,7 @@ pub(super) fn sign(key: &SigningKey, claims: &Value) -> Result<String, KeyError>
 
 /// The claims of a token, not verified. The issuer in them selects the authenticator.
 pub(super) fn unverified_claims(token: &str) -> Option<Value> {
-    serde_json::from_slice(&isopod_jwt::unverified_payload(token).ok()?).ok()
+    serde_json::from_slice(&isopod_pki::jwt::unverified_payload(token).ok()?).ok()
 }
 
 /// The ID of the key that a token names.

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use isopod_api::{Value, json};
-use isopod_jwt::Algorithm;
+use isopod_pki::jwt::Algorithm;
 use isopod_pki::key::{self, PrivateKey};
 use isopod_pki::pem;
 use parking_lot::Mutex;
@@ -26,7 +26,7 @@ pub enum KeyError {
     NoPublicKey,
     /// The public key is malformed or on an unsupported curve.
     #[error("service account key: public key cannot be parsed")]
-    InvalidPublicKey(#[source] isopod_jwt::KeyError),
+    InvalidPublicKey(#[source] isopod_pki::jwt::KeyError),
     /// The private key is missing or invalid.
     #[error("service account key: private key cannot be used: {0}")]
     InvalidPrivateKey(key::KeyError),
@@ -35,7 +35,7 @@ pub enum KeyError {
     UnsupportedType,
     /// A token could not be signed.
     #[error("service account key: {0}")]
-    Sign(isopod_jwt::SignError),
+    Sign(isopod_pki::jwt::SignError),
     /// The external signer did not sign a token.
     #[error("external token signer: {0}")]
     External(Box<dyn std::error::Error + Send + Sync>),
@@ -51,7 +51,7 @@ pub(super) struct VerifyingKey {
     pub(super) algorithm: Algorithm,
     /// Whether OIDC discovery lists it.
     pub(super) is_published: bool,
-    key: isopod_jwt::VerifyingKey,
+    key: isopod_pki::jwt::VerifyingKey,
     jwk: Value,
 }
 
@@ -84,7 +84,7 @@ impl KeySet {
         if self.verified.lock().contains(&digest) {
             return true;
         }
-        if !isopod_jwt::Jws::parse(token).is_ok_and(|jws| self.iter().any(|key| key.verifies(&jws))) {
+        if !isopod_pki::jwt::Jws::parse(token).is_ok_and(|jws| self.iter().any(|key| key.verifies(&jws))) {
             return false;
         }
         let mut verified = self.verified.lock();
@@ -105,7 +105,7 @@ impl KeySet {
 /// A private key with its public key.
 pub(super) struct SigningKey {
     pub(super) public: VerifyingKey,
-    private: isopod_jwt::SigningKey,
+    private: isopod_pki::jwt::SigningKey,
 }
 
 impl VerifyingKey {
@@ -129,18 +129,18 @@ impl VerifyingKey {
             let private = PrivateKey::from_der(&block.der).map_err(KeyError::InvalidPrivateKey)?;
             return Self::new(private.public().clone().into());
         }
-        Self::new(isopod_jwt::VerifyingKey::from_block(block).map_err(KeyError::InvalidPublicKey)?)
+        Self::new(isopod_pki::jwt::VerifyingKey::from_block(block).map_err(KeyError::InvalidPublicKey)?)
     }
 
     /// Loads a DER SubjectPublicKeyInfo, whose ID an external signer has chosen.
     pub(super) fn from_spki(id: &str, spki: &[u8], is_published: bool) -> Result<Self, KeyError> {
         let mut key =
-            Self::new(isopod_jwt::VerifyingKey::from_spki(spki).map_err(KeyError::InvalidPublicKey)?)?;
+            Self::new(isopod_pki::jwt::VerifyingKey::from_spki(spki).map_err(KeyError::InvalidPublicKey)?)?;
         key.jwk["kid"] = json!(id);
         Ok(Self { id: id.to_owned(), is_published, ..key })
     }
 
-    fn new(key: isopod_jwt::VerifyingKey) -> Result<Self, KeyError> {
+    fn new(key: isopod_pki::jwt::VerifyingKey) -> Result<Self, KeyError> {
         let spki = key.to_spki().ok_or(KeyError::UnsupportedType)?;
         let algorithm = ALGORITHMS.into_iter().find(|a| key.supports(*a)).ok_or(KeyError::UnsupportedType)?;
         // As upstream, the key ID is the digest of the SubjectPublicKeyInfo.
@@ -155,7 +155,7 @@ impl VerifyingKey {
         Ok(Self { id, algorithm, is_published: true, key, jwk })
     }
 
-    pub(super) fn verifies(&self, token: &isopod_jwt::Jws<'_>) -> bool {
+    pub(super) fn verifies(&self, token: &isopod_pki::jwt::Jws<'_>) -> bool {
         token.matches_key_id(&self.id) && token.verify(&self.key, self.algorithm)
     }
 
@@ -169,12 +169,12 @@ impl SigningKey {
     pub(super) fn from_pem(pem: &str) -> Result<Self, KeyError> {
         let key = PrivateKey::from_pem(pem.as_bytes()).map_err(KeyError::InvalidPrivateKey)?;
         let public = VerifyingKey::new(key.public().clone().into())?;
-        let private = isopod_jwt::SigningKey::from_key(public.algorithm, key);
+        let private = isopod_pki::jwt::SigningKey::from_key(public.algorithm, key);
         Ok(Self { public, private: private.map_err(|_| KeyError::UnsupportedType)? })
     }
 
     pub(super) fn sign(&self, header: &str, claims: &str) -> Result<String, KeyError> {
-        isopod_jwt::sign(&self.private, header, claims).map_err(KeyError::Sign)
+        isopod_pki::jwt::sign(&self.private, header, claims).map_err(KeyError::Sign)
     }
 }
 
@@ -205,7 +205,7 @@ mod tests {
                 SigningKey::from_pem(&pem).unwrap().sign(&json!({"alg": name}).to_string(), "{}").unwrap();
             let certificate = rcgen::CertificateParams::default().self_signed(&pair).unwrap();
             let keys = VerifyingKey::all_from_pem(&certificate.pem()).unwrap();
-            assert!(keys[0].verifies(&isopod_jwt::Jws::parse(&token).unwrap()), "{name}");
+            assert!(keys[0].verifies(&isopod_pki::jwt::Jws::parse(&token).unwrap()), "{name}");
         }
     }
 }

@@ -102,7 +102,8 @@ impl TokenRequest {
             value.pointer(pointer).and_then(Value::as_str).filter(|t| !t.is_empty()).map(str::to_owned)
         };
         let driver_of = |source: &Value| {
-            let successor = || isopod_csi_translation::driver_by_field(|kind| source.get(kind).is_some());
+            let successor =
+                || isopod_rules::csi_translation::driver_by_field(|kind| source.get(kind).is_some());
             text(source, "/csi/driver").or_else(|| successor().map(str::to_owned))
         };
         let mut audiences = BTreeSet::new();

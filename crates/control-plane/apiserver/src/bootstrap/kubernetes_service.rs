@@ -99,7 +99,7 @@ pub(super) async fn keep(tools: Tools) {
         }
     }
     if lease != 0
-        && !isopod_handover::is_restarting()
+        && !isopod_connections::handover::is_restarting()
         && let Err(error) = leave(&tools, lease).await
     {
         tracing::debug!(%error, "failed to leave the endpoints of the kubernetes Service");

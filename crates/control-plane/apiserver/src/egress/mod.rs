@@ -16,10 +16,10 @@ use std::sync::Arc;
 
 pub use config::Error;
 use futures::future::BoxFuture;
+use isopod_component_server::traces::{Kind, Span};
+use isopod_connections::liveness::MonitoredStream;
 use isopod_http_connection::client::Dialer;
-use isopod_liveness::MonitoredStream;
 use isopod_plugin_api::Socket;
-use isopod_traces::{Kind, Span};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};

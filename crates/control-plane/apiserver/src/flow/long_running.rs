@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use isopod_api::identity::UserInfo;
 use isopod_api::status::Status;
-use isopod_connection_limits::{KeyedLimit, KeyedPermit};
+use isopod_connections::limits::{KeyedLimit, KeyedPermit};
 
 use crate::limits;
 

@@ -14,8 +14,8 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody, Permit};
-use isopod_handover::{InFlight, Stage};
+use isopod_connections::handover::{InFlight, Stage};
+use isopod_connections::limits::{Activity, ConnectionLimit, GuardedBody, Permit};
 use isopod_http_connection::{
     BufferedStream, Connection, Dialect, DrainedBody, Requests, Tolerant, restore_target,
 };
@@ -87,7 +87,7 @@ impl ApiServer {
                 let _ = stream.set_nodelay(true);
                 let Ok(local) = stream.local_addr() else { continue };
                 let acceptor = TlsAcceptor::from(with_sni(&tls, &self.config.named_certificates, local.ip()));
-                let stream = isopod_liveness::MonitoredStream::new(stream);
+                let stream = isopod_connections::liveness::MonitoredStream::new(stream);
                 let (server, shutdown) = (Arc::clone(&self), shutdown.clone());
                 connections.spawn(async move {
                     let mut in_flight = Some(in_flight);
@@ -112,7 +112,11 @@ impl ApiServer {
             // Otherwise watches would keep their connections open until they time out.
             self.stop();
             connections.close();
-            let grace = if isopod_handover::is_restarting() { RESTART_GRACE } else { limits::SHUTDOWN_GRACE };
+            let grace = if isopod_connections::handover::is_restarting() {
+                RESTART_GRACE
+            } else {
+                limits::SHUTDOWN_GRACE
+            };
             if tokio::time::timeout(grace, connections.wait()).await.is_err() {
                 tracing::warn!("graceful shutdown timed out with requests still in flight");
             }

@@ -16,7 +16,7 @@ use isopod_api::status::Status;
 use isopod_apiextensions::Version;
 use isopod_apiextensions::conversion::{MetaRule, Review, ReviewVersion};
 use isopod_apiserver_core::kinds::meta;
-use isopod_traces::{Kind, Span};
+use isopod_component_server::traces::{Kind, Span};
 
 use crate::objects::Objects;
 use crate::webhook::{ClientConfigError, Endpoint, Failure};

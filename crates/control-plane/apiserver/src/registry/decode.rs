@@ -7,7 +7,7 @@ use isopod_api::codec::{self, DecodeError, Decoded, FieldValidation};
 use isopod_api::object::{api_version, split_api_version};
 use isopod_api::schema::Schema;
 use isopod_api::status::Status;
-use isopod_traces::Span;
+use isopod_component_server::traces::Span;
 
 use super::{Form, Resource};
 use crate::body::RequestBody;

@@ -6,8 +6,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use isopod_api::json;
 use isopod_api::status::Status;
+use isopod_component_server::traces::{Kind, Span};
 use isopod_kv::RangeRequest;
-use isopod_traces::{Kind, Span};
 
 use super::storage::store_error;
 use super::{Registry, Resource};

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use isopod_api::status::Status;
-use isopod_traces::{Kind, Span};
+use isopod_component_server::traces::{Kind, Span};
 
 use super::{Registry, Resource};
 use crate::cache::Entry;

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use isopod_api::Value;
 use isopod_api::status::Status;
+use isopod_component_server::traces::{Kind, Span};
 use isopod_kv::{
     Compare, DeleteRangeRequest, KeyValue, PutRequest, RangeRequest, RequestOp, Store, TxnRequest,
     TxnResponse, response_op,
 };
-use isopod_traces::{Kind, Span};
 
 use super::Stored;
 use crate::cache::entry::Template;
@@ -261,7 +261,7 @@ fn found(response: TxnResponse) -> Option<KeyValue> {
 mod tests {
     use hyper_util::rt::{TokioExecutor, TokioIo};
     use isopod_client::{Clock, SystemClock};
-    use isopod_traces::{Config, Tracer};
+    use isopod_component_server::traces::{Config, Tracer};
 
     use super::*;
 

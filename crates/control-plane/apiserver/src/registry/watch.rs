@@ -12,7 +12,7 @@ use isopod_api::codec::proto::frame::{self, Envelope};
 use isopod_api::release::Gate;
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
-use isopod_traces::{Kind, Span};
+use isopod_component_server::traces::{Kind, Span};
 use rand::Rng as _;
 use tokio::task::coop;
 use tokio::time::{Instant, Sleep, sleep};

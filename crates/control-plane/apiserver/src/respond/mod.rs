@@ -15,7 +15,7 @@ use isopod_api::schema::Schema;
 use isopod_api::status::Status;
 use isopod_api::{Value, json, yaml};
 use isopod_component_server::query::query_pairs;
-use isopod_traces::{Kind, Span};
+use isopod_component_server::traces::{Kind, Span};
 
 use crate::body::Body;
 use crate::cache::{Entry, Json};

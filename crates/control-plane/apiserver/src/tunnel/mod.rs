@@ -27,8 +27,8 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
+use isopod_connections::liveness::dispatch::{self, GuardedSender};
 use isopod_http_connection::client::{declare_empty_body, handshake};
-use isopod_liveness::dispatch::{self, GuardedSender};
 use rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 

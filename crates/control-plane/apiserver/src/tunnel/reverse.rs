@@ -8,7 +8,7 @@ use http_body_util::Empty;
 use hyper::client::conn::http2::{self, SendRequest};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use isopod_liveness::dispatch::{self, GuardedSender};
+use isopod_connections::liveness::dispatch::{self, GuardedSender};
 use parking_lot::Mutex;
 
 use super::error::BackendError;
@@ -52,8 +52,8 @@ impl Tunnels {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
-            .keep_alive_interval(isopod_liveness::PING_INTERVAL)
-            .keep_alive_timeout(isopod_liveness::PING_TIMEOUT)
+            .keep_alive_interval(isopod_connections::liveness::PING_INTERVAL)
+            .keep_alive_timeout(isopod_connections::liveness::PING_TIMEOUT)
             .keep_alive_while_idle(true);
         let (sender, driver) = builder.handshake(connection).await?;
         let (sender, driver) = dispatch::guard(sender, driver);

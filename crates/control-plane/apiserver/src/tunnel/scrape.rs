@@ -12,7 +12,7 @@ use http::{Request, header};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::client::conn::http1::SendRequest;
 use isopod_api::status::Status;
-use isopod_liveness::dispatch::GuardedSender;
+use isopod_connections::liveness::dispatch::GuardedSender;
 use parking_lot::Mutex;
 
 use super::{Backend, BackendError, no_body};

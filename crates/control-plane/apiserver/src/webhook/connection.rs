@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use http::{Request, Response};
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
+use isopod_connections::liveness::dispatch::{self, GuardedSender};
 use isopod_http_connection::client::handshake_for_whole_requests;
-use isopod_liveness::dispatch::{self, GuardedSender};
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
 

@@ -113,7 +113,7 @@ impl ExecPlugin {
             return Err(invalid("interactiveMode is Always, but a server has no terminal"));
         }
         if settings.command.contains('/') {
-            isopod_trusted_file::check(settings.command.as_ref())
+            isopod_files::trusted::check(settings.command.as_ref())
                 .map_err(|error| invalid(&error.to_string()))?;
         }
         let mut input = json!({"kind": "ExecCredential", "apiVersion": settings.api_version, "spec": {"interactive": false}});

@@ -32,8 +32,8 @@ use http::{Method, Request, StatusCode, header};
 use http_body_util::{BodyExt as _, Full, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use isopod_api::Value;
+use isopod_component_server::traces::Span;
 use isopod_http_connection::client::{Proxies, decoded};
-use isopod_traces::Span;
 use rustls::pki_types::ServerName;
 
 use crate::egress::{Egress, HttpProxy};

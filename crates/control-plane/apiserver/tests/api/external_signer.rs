@@ -79,7 +79,8 @@ async fn signed_tokens_are_accepted_and_last_no_longer_than_the_signer_allows() 
         (json!({"expirationSeconds": 3607, "boundObjectRef": bound}), 7200),
     ] {
         let token = issuer.token(spec).await;
-        let claims: Value = serde_json::from_slice(&isopod_jwt::unverified_payload(&token).unwrap()).unwrap();
+        let claims: Value =
+            serde_json::from_slice(&isopod_pki::jwt::unverified_payload(&token).unwrap()).unwrap();
         assert_eq!(claims["exp"].as_i64().unwrap() - claims["iat"].as_i64().unwrap(), seconds);
         assert!(issuer.accepts(&token).await);
         assert!(!issuer.accepts(&format!("{}AAAA", &token[..token.len() - 4])).await);

@@ -46,7 +46,7 @@ impl Eq for Volume {}
 impl Volume {
     /// The volume of a PersistentVolume, if a CSI driver manages it.
     pub fn of(volume: &PersistentVolume) -> Option<Self> {
-        let volume = isopod_csi_translation::translated(volume).ok()?;
+        let volume = isopod_rules::csi_translation::translated(volume).ok()?;
         let found = Self::of_spec(volume.spec.as_ref()?)?;
         Some(Self { name: volume.name().to_owned(), inline: None, ..found })
     }
@@ -54,9 +54,9 @@ impl Volume {
     /// The pod's attachable inline volumes: in-tree volumes that were migrated to CSI.
     pub fn of_pod(pod: &Pod) -> Vec<Self> {
         let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        let own = volumes.filter_map(|volume| isopod_csi_translation::inline(volume, pod.namespace()));
+        let own = volumes.filter_map(|volume| isopod_rules::csi_translation::inline(volume, pod.namespace()));
         own.filter_map(|volume| {
-            Self::of_spec(isopod_csi_translation::translated(&volume).ok()?.spec.as_ref()?)
+            Self::of_spec(isopod_rules::csi_translation::translated(&volume).ok()?.spec.as_ref()?)
         })
         .collect()
     }
@@ -77,19 +77,19 @@ impl Volume {
 
     /// Its name in the status of nodes.
     pub fn in_status(&self) -> String {
-        isopod_csi_translation::unique_name(&self.driver, &self.handle)
+        isopod_rules::csi_translation::unique_name(&self.driver, &self.handle)
     }
 
     /// Reads such a name.
     fn from_status(name: &str) -> Option<Self> {
-        let (driver, handle) = isopod_csi_translation::parse_unique_name(name)?;
+        let (driver, handle) = isopod_rules::csi_translation::parse_unique_name(name)?;
         let (driver, handle) = (driver.to_owned(), handle.to_owned());
         Some(Self { name: String::new(), driver, handle, exclusive: false, inline: None })
     }
 
     /// The name of the VolumeAttachment that puts it on a node, which the kubelet looks for too.
     pub fn attachment(&self, node: &str) -> String {
-        isopod_csi_translation::attachment(&self.driver, &self.handle, node)
+        isopod_rules::csi_translation::attachment(&self.driver, &self.handle, node)
     }
 
     /// Its `spec.source` in a VolumeAttachment.

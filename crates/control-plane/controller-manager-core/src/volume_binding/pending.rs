@@ -63,7 +63,7 @@ pub(super) fn wait(claim: &PersistentVolumeClaim, classes: &[Arc<StorageClass>],
     }
     match (class(claim, classes), class_of(claim).unwrap_or_default()) {
         (Some(class), _) if waits_for_pod(class) && !has(claim, SELECTED_NODE) => wait_for_pods(claim, pods),
-        (Some(class), _) => provision(claim, isopod_csi_translation::driver_of(&class.provisioner)),
+        (Some(class), _) => provision(claim, isopod_rules::csi_translation::driver_of(&class.provisioner)),
         (None, "") => {
             let text = "no persistent volumes available for this claim and no storage class is set";
             event_plan(claim, false, "FailedBinding", text)

@@ -5,7 +5,7 @@
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use isopod_client::{ObjectKey, WorkQueue};
-use isopod_connection_limits::{Share, Shares};
+use isopod_connections::limits::{Share, Shares};
 use parking_lot::Mutex;
 
 /// The namespace for which a key is reconciled.

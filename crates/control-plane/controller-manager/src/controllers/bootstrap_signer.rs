@@ -4,7 +4,7 @@ use isopod_client::{ObjectKey, Scope};
 use isopod_controller_manager_core::bootstrap_signer::{NAME, NAMESPACE, reconcile};
 use isopod_controller_manager_core::bootstrap_token::TYPE;
 use isopod_controller_manager_core::plan::Plan;
-use isopod_jwt::{Algorithm, SigningKey};
+use isopod_pki::jwt::{Algorithm, SigningKey};
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 
 use crate::context::Context;
@@ -28,7 +28,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 /// A JWS without its payload (RFC 7515, appendix F). kubeadm compares the text, so the header is fixed to the byte.
 fn detached_signature(content: &str, id: &str, secret: &[u8]) -> Option<String> {
     let key = SigningKey::from_secret(Algorithm::Hs256, secret).ok()?;
-    let jws = isopod_jwt::sign(&key, &format!(r#"{{"alg":"HS256","kid":"{id}"}}"#), content).ok()?;
+    let jws = isopod_pki::jwt::sign(&key, &format!(r#"{{"alg":"HS256","kid":"{id}"}}"#), content).ok()?;
     Some(format!("{}..{}", jws.split_once('.')?.0, jws.rsplit_once('.')?.1))
 }
 

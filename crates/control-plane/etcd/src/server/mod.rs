@@ -30,7 +30,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulShutdown;
-use isopod_connection_limits::{ConnectionLimit, Permit};
+use isopod_connections::limits::{ConnectionLimit, Permit};
 use isopod_http_connection::{BufferedStream, Connection, Requests, Tolerant};
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;

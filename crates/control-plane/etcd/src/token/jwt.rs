@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_jwt::{Algorithm, Jws};
+use isopod_pki::jwt::{Algorithm, Jws};
 use serde_json::{Value, json};
 
 use super::TokenError;
@@ -61,7 +61,7 @@ impl Jwt {
             "exp": (self.clock)().saturating_add(ttl),
         });
         let key = self.keys.signing.as_ref().ok_or(TokenError::VerifyOnly)?;
-        Ok(isopod_jwt::sign(key, &header.to_string(), &claims.to_string())?)
+        Ok(isopod_pki::jwt::sign(key, &header.to_string(), &claims.to_string())?)
     }
 
     /// Returns the token's claims if its signature is valid and it has not expired.
@@ -91,7 +91,7 @@ mod tests {
 
     use base64::Engine;
     use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-    use isopod_jwt::TOKEN_BYTES_MAX;
+    use isopod_pki::jwt::TOKEN_BYTES_MAX;
 
     use super::*;
 
@@ -175,7 +175,7 @@ mod tests {
         for name in ["rsa-public", "p256-public", "p384-public", "p521-public", "ed25519-public"] {
             use rustls::pki_types::{SubjectPublicKeyInfoDer, pem::PemObject};
             let expected = SubjectPublicKeyInfoDer::from_pem_slice(&pem(name)).expect(name);
-            let key = isopod_jwt::VerifyingKey::from_pem(&pem(name)).expect(name);
+            let key = isopod_pki::jwt::VerifyingKey::from_pem(&pem(name)).expect(name);
             assert_eq!(key.to_spki(), Some(expected.to_vec()), "{name}");
         }
         let certificate = jwt(M::Rs256, Some("rsa-certificate"), None).expect("a certificate");
@@ -236,7 +236,7 @@ mod tests {
         }
         let signed = |claims: Value| {
             let key = jwt.keys.signing.as_ref().expect("a private key");
-            jwt.verify(&isopod_jwt::sign(key, r#"{"alg":"ES256"}"#, &claims.to_string()).expect("signs"))
+            jwt.verify(&isopod_pki::jwt::sign(key, r#"{"alg":"ES256"}"#, &claims.to_string()).expect("signs"))
         };
         assert_eq!(signed(json!({"username": "app", "revision": 7})), Some(claims()));
         assert_eq!(signed(json!({"username": "app", "revision": 7.0, "nbf": 999})), Some(claims()));

@@ -1,6 +1,6 @@
 //! Loads keys in the formats that etcd accepts: PEM for signatures, raw bytes for HMAC.
 
-use isopod_jwt::{Algorithm, KeyError, SigningKey, VerifyingKey};
+use isopod_pki::jwt::{Algorithm, KeyError, SigningKey, VerifyingKey};
 
 use super::TokenError;
 

@@ -12,7 +12,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_jwt::{Algorithm, KeyError, SignError};
+use isopod_pki::jwt::{Algorithm, KeyError, SignError};
 
 pub(crate) use jwt::Claims;
 pub use jwt::{Clock, Jwt};

@@ -5,9 +5,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use crate::sqlite::{Column, Database, SqliteError};
 use bytes::Bytes;
 use isopod_etcd::snapshot::{Contents, Entry};
-use isopod_sqlite::{Column, Database, SqliteError};
 
 use crate::error::Error;
 

@@ -51,7 +51,7 @@ impl Plugin for NodeVolumeLimits {
                 gone.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(|volume| {
                     volume.persistent_volume_claim.is_some()
                         || volume.ephemeral.is_some()
-                        || isopod_csi_translation::inline(volume, "").is_some()
+                        || isopod_rules::csi_translation::inline(volume, "").is_some()
                 })
             }
             ClusterEvent::NodeChanged(_)

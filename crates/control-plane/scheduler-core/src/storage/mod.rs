@@ -168,7 +168,7 @@ impl VolumeRequirements<'_> {
 }
 
 fn driver_volume(volume: &PersistentVolume) -> Option<(String, String)> {
-    let volume = isopod_csi_translation::translated(volume).ok()?;
+    let volume = isopod_rules::csi_translation::translated(volume).ok()?;
     let source = volume.spec.as_ref()?.csi.as_ref()?;
     Some((format!("{}/{}", source.driver, source.volume_handle), source.driver.clone()))
 }
@@ -213,7 +213,7 @@ impl Storage {
     }
     /// Adds or changes a volume.
     pub fn set_volume(&mut self, object: Arc<PersistentVolume>) {
-        let migrated = isopod_csi_translation::translated(&object);
+        let migrated = isopod_rules::csi_translation::translated(&object);
         let spec = migrated.as_deref().unwrap_or(&object).spec.as_ref();
         let required = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
         let reach = required.map(|required| required.node_selector_terms.iter().map(Term::new).collect());
@@ -287,13 +287,14 @@ impl Storage {
             Some(volume) => driver_volume(volume),
             None => {
                 let (namespace, name) = key(claim.metadata.namespace.as_ref(), claim.metadata.name.as_ref());
-                let driver = isopod_csi_translation::driver_of(&self.class(claim)?.provisioner).to_owned();
+                let driver =
+                    isopod_rules::csi_translation::driver_of(&self.class(claim)?.provisioner).to_owned();
                 Some((format!("{driver}/{namespace}/{name}"), driver))
             }
         };
         let inline = pod.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        let migrated =
-            inline.filter_map(|own| driver_volume(&isopod_csi_translation::inline(own, pod.namespace())?));
+        let migrated = inline
+            .filter_map(|own| driver_volume(&isopod_rules::csi_translation::inline(own, pod.namespace())?));
         self.claims_of(pod).filter_map(|(_, claim)| volume(claim)).chain(migrated).collect()
     }
     /// Volumes of CSI drivers that are attached to a node, each with its driver.

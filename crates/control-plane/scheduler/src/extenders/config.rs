@@ -113,7 +113,7 @@ fn pem(data: &str, file: Option<&PathBuf>, files: &mut Files) -> Result<Option<V
         return Ok(Some(STANDARD.decode(data)?));
     }
     let Some(path) = file else { return Ok(None) };
-    isopod_trusted_file::read(files.add(path))
+    isopod_files::trusted::read(files.add(path))
         .map(Some)
         .map_err(|source| ClientError::Read { path: path.clone(), source })
 }

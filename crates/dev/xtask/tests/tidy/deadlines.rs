@@ -2,8 +2,13 @@
 
 use super::check;
 
-const COMPONENTS: [&str; 4] =
-    ["crates/control-plane/", "crates/node/", "crates/protocols/", "crates/support/"];
+const COMPONENTS: [&str; 5] = [
+    "crates/api-machinery/",
+    "crates/control-plane/",
+    "crates/node/",
+    "crates/protocols/",
+    "crates/support/",
+];
 const STARTS: [&str; 2] = ["Command::new(", "binary.command()"];
 
 /// The files whose programs are ended in another way.

@@ -17,12 +17,12 @@ const ALLOWED_FILES: [&str; 14] = [
     "crates/local/rootless/src/helper.rs",
     "crates/local/rootless/src/ids.rs",
     "crates/operations/admin/src/console.rs",
-    "crates/operations/backup/src/credentials.rs",
+    "crates/operations/snapshot-commands/src/credentials.rs",
     "crates/operations/daemon/src/container/mod.rs",
     "crates/operations/daemon/src/handover.rs",
     "crates/operations/daemon/src/notify.rs",
     "crates/operations/installation/src/access.rs",
-    "crates/operations/node-ip/src/select.rs",
+    "crates/operations/lifecycle/src/node_ip/select.rs",
     "crates/operations/upgrade/src/trial.rs",
 ];
 

@@ -4,21 +4,21 @@ use std::path::Path;
 
 use super::{metadata, root};
 
-/// Each folder, and the others whose crates it may depend on. `dev` may depend on all.
-const ALLOWED: [(&str, &[&str]); 7] = [
-    ("isopod", &["local", "operations", "control-plane", "node", "protocols", "support"]),
-    ("local", &["operations", "control-plane", "node", "protocols", "support"]),
-    ("operations", &["control-plane", "node", "protocols", "support"]),
-    ("control-plane", &["protocols", "support"]),
-    ("node", &["protocols", "support"]),
-    ("protocols", &["support"]),
-    ("support", &["protocols"]),
+/// The folders from the top down. A crate may depend on its own folder and on those of later rows.
+const ROWS: [&[&str]; 8] = [
+    &["dev"],
+    &["isopod"],
+    &["local"],
+    &["operations"],
+    &["control-plane", "node"],
+    &["api-machinery"],
+    &["protocols"],
+    &["support"],
 ];
 
 fn may_depend(from: &str, to: &str) -> bool {
-    from == to
-        || from == "dev"
-        || ALLOWED.iter().any(|(folder, below)| *folder == from && below.contains(&to))
+    let row = |folder| ROWS.iter().position(|row| row.contains(&folder)).expect("a known folder");
+    from == to || row(from) < row(to)
 }
 
 /// The folder of `crates/` that a path is in.

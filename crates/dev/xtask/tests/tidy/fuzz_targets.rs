@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{files, root};
 
+const LIST: &str = "\npub const TARGETS: &[Target] =";
+
 fn read(path: &str) -> String {
     std::fs::read_to_string(root().join(path)).expect("a text")
 }
@@ -14,7 +16,7 @@ fn in_code() -> BTreeSet<(String, String)> {
     files(&root().join("crates"), "rs", &mut sources);
     for path in sources {
         let text = std::fs::read_to_string(&path).expect("a text");
-        let Some((_, rest)) = text.split_once("\npub const TARGETS: &[Target] =") else { continue };
+        let Some((_, rest)) = text.split_once(LIST) else { continue };
         let (list, _) = rest.split_once("];").expect("the end of the list");
         let path = path.strip_prefix(root()).expect("a file of the workspace").to_string_lossy();
         let (directory, _) = path.split_once("/src/").expect("a source file");
@@ -46,7 +48,12 @@ fn libfuzzer_has_every_crate_with_fuzz_targets() {
         let name = directory.rsplit('/').next().expect("a name");
         let feature = format!("\n{name} = [\"dep:isopod-{name}\"]");
         assert!(manifest.contains(&feature), "fuzz/Cargo.toml lacks {feature}");
-        let list = format!("isopod_{}::fuzz::TARGETS", name.replace('-', "_"));
+        let list =
+            format!("#[cfg(feature = {name:?})]\n    targets.extend(isopod_{}::", name.replace('-', "_"));
         assert!(program.contains(&list), "fuzz/src/main.rs lacks {list}");
     }
+    let mut sources = Vec::new();
+    files(&root().join("crates"), "rs", &mut sources);
+    let lists = sources.iter().filter(|path| std::fs::read_to_string(path).expect("a text").contains(LIST));
+    assert_eq!(program.matches("fuzz::TARGETS").count(), lists.count(), "fuzz/src/main.rs lacks a list");
 }

@@ -1,4 +1,4 @@
-//! Every hyper client of the product is guarded by `isopod_liveness::dispatch`, or a request can hang when its connection
+//! Every hyper client of the product is guarded by `isopod_connections::liveness::dispatch`, or a request can hang when its connection
 //! ends.
 
 use super::check;
@@ -30,6 +30,6 @@ fn hyper_clients_are_guarded_against_lost_requests() {
         let code = text.split("#[cfg(test)]\nmod tests").next()?;
         let client = CLIENTS.iter().find(|client| code.contains(**client))?;
         (!GUARDS.iter().any(|guard| code.contains(guard)))
-            .then(|| format!("`{client}` needs isopod_liveness::dispatch"))
+            .then(|| format!("`{client}` needs isopod_connections::liveness::dispatch"))
     });
 }

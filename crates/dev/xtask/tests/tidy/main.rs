@@ -116,24 +116,18 @@ fn every_crate_inherits_the_lints() {
 fn layer(name: &str) -> u8 {
     match name {
         "isopod-api"
-        | "isopod-atomic-file"
         | "isopod-backoff"
-        | "isopod-checksummed"
+        | "isopod-connections"
+        | "isopod-files"
+        | "isopod-nftables"
         | "isopod-blocking"
-        | "isopod-connection-limits"
         | "isopod-delta"
         | "isopod-fuzzing"
-        | "isopod-go-regex"
-        | "isopod-jwt"
-        | "isopod-liveness"
         | "isopod-metrics"
         | "isopod-pki"
-        | "isopod-cron"
-        | "isopod-csi-translation"
         | "isopod-rules"
         | "isopod-precompiled-serde"
         | "isopod-thread-safe"
-        | "isopod-trusted-file"
         | "isopod-kv"
         | "isopod-cri"
         | "isopod-plugin-api" => 0,
@@ -149,40 +143,35 @@ fn layer(name: &str) -> u8 {
         | "isopod-netpolicy-core"
         | "isopod-proxy-core" => 1,
         // What every shell may use.
-        "isopod-handover"
+        "isopod-host"
         | "isopod-http-connection"
         | "isopod-streaming"
         | "isopod-netfilter"
-        | "isopod-mount-table"
-        | "isopod-name-service"
-        | "isopod-cgroup-delegation"
-        | "isopod-userns"
         | "isopod-virtual-ip"
         | "isopod-dir-tree" => 2,
         // It follows the files of a kubeconfig with `pki`.
         "isopod-client" => 3,
-        // They stand on `dir-tree`, and on kube-rs.
-        "isopod-tree-copy" | "isopod-local-volume" | "isopod-traffic" => 3,
+        // They stand on kube-rs.
+        "isopod-local-volume" | "isopod-traffic" => 3,
         // For shells too, and stands on the layer below.
-        "isopod-component-server" | "isopod-l4-forwarder" | "isopod-traces" | "isopod-tree-transfer" => 4,
+        "isopod-component-server" | "isopod-l4-forwarder" => 4,
         // They stand on shells of their own folder, such as the store.
-        "isopod-import" | "isopod-membership" | "isopod-snapshot" | "isopod-local-cluster" => 6,
+        "isopod-import" | "isopod-membership" | "isopod-store-snapshot" | "isopod-local-cluster" => 6,
         // What the commands share. No component may use it, so none prints, parses flags or knows the data directory.
         "isopod-cli" => 7,
         "isopod-installation" => 8,
         "isopod-daemon" | "isopod-rootless" => 9,
         // The commands, and the tasks of a server or agent that belong to no component.
         "isopod-admin"
-        | "isopod-backup"
+        | "isopod-snapshot-commands"
         | "isopod-certificates"
         | "isopod-containerd-images"
         | "isopod-local-commands"
         | "isopod-monitoring"
-        | "isopod-node-ip"
         | "isopod-status"
         | "isopod-upgrade" => 10,
-        // They use `node-ip`, `status` and `backup`.
-        "isopod-lifecycle" | "isopod-support-bundle" | "isopod-volumes" => 11,
+        // They use other commands.
+        "isopod-lifecycle" | "isopod-backup" => 11,
         "isopod" => 12,
         _ => 5,
     }

@@ -240,7 +240,7 @@ pub(crate) async fn run(flags: ParsedFlags<Flags>) -> Result<()> {
     let advertised = flags.advertise_address.unwrap_or_else(|| {
         // envtest binds to loopback, which the `kubernetes` Endpoints cannot hold.
         if flags.bind_address.is_unspecified() || flags.envtest.is_some() {
-            isopod_node_ip::node_addresses(&flags.service_cluster_ip_range[..1])[0]
+            isopod_lifecycle::node_ip::node_addresses(&flags.service_cluster_ip_range[..1])[0]
         } else {
             flags.bind_address
         }

@@ -11,8 +11,8 @@ pub(super) use components::Components;
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_api::release::Release;
-use isopod_atomic_file::Options;
 use isopod_daemon::restart;
+use isopod_files::atomic::Options;
 use std::fs;
 use std::io::{ErrorKind, Read};
 use std::os::unix::ffi::OsStrExt;
@@ -65,7 +65,7 @@ fn write_scripts(directory: &Path, isopod: &Path, release: Option<Release>) -> R
             release.filter(|_| name != "etcd").map(|release| format!(" --kubernetes-version={release}"));
         let arguments = format!(" {name}{flags}{} \"$@\"\n", release.unwrap_or_default());
         let script = [HEADER.as_bytes(), b"exec ", &quoted(isopod), arguments.as_bytes()].concat();
-        isopod_atomic_file::write(&path, script, Options { mode: 0o755, ..Options::DURABLE })
+        isopod_files::atomic::write(&path, script, Options { mode: 0o755, ..Options::DURABLE })
             .with_context(|| format!("failed to write {}", path.display()))?;
     }
     Ok(())

@@ -286,7 +286,7 @@ fn auth_token(option: &str) -> Result<isopod_etcd::AuthToken> {
         isopod_etcd::TokenOptions::parse(option).with_context(|| format!("--auth-token: {option:?}"))?;
     let duration = |text: &str| isopod_api::duration::parse(text).ok();
     let clock = std::sync::Arc::new(|| SystemClock.now().as_second());
-    options.load(|path| isopod_trusted_file::read(path.as_ref()), duration, clock).context("--auth-token")
+    options.load(|path| isopod_files::trusted::read(path.as_ref()), duration, clock).context("--auth-token")
 }
 
 /// Adds flags from the environment, as etcd does: `ETCD_DATA_DIR` sets `--data-dir` unless that is given. Other

@@ -37,8 +37,8 @@ impl HostFlags {
         }
         let (endpoint, rate) = (self.tracing_endpoint.as_deref(), self.tracing_sampling_rate_per_million);
         if endpoint.is_some() || rate.is_some() {
-            let tracing = isopod_traces::Config::new(endpoint, rate);
-            let flag = if matches!(tracing, Err(isopod_traces::Error::Rate(_))) {
+            let tracing = isopod_component_server::traces::Config::new(endpoint, rate);
+            let flag = if matches!(tracing, Err(isopod_component_server::traces::Error::Rate(_))) {
                 "--tracing-sampling-rate-per-million"
             } else {
                 "--tracing-endpoint"

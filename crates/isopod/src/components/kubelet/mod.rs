@@ -139,14 +139,14 @@ impl Flags {
             _ => (ServingCertificate::new(&own)?, None),
         };
         let addresses = if self.node_ip.is_empty() {
-            isopod_node_ip::node_addresses(&self.cluster_cidr)
+            isopod_lifecycle::node_ip::node_addresses(&self.cluster_cidr)
         } else {
             self.node_ip.clone()
         };
         let registration = &self.worker.node.registration;
         let node = Node {
             name,
-            bind_address: self.address.unwrap_or_else(|| isopod_node_ip::everywhere(&addresses)),
+            bind_address: self.address.unwrap_or_else(|| isopod_lifecycle::node_ip::everywhere(&addresses)),
             addresses,
             api_server_addresses: None,
             data_dir: root.data_dir.clone(),

@@ -203,7 +203,7 @@ fn a_release_without_socket_handover_binds_its_own_ports() -> Result<()> {
     let current = copy(binary(), directory.path().join("current"))?;
     let other = match std::env::var_os("ISOPOD_OLD") {
         Some(old) => copy(Path::new(&old), directory.path().join("old"))?,
-        None => release_without(directory.path(), isopod_handover::PROTOCOL)?,
+        None => release_without(directory.path(), isopod_connections::handover::PROTOCOL)?,
     };
     let mut server = Machine::install(&mut lan, &current, "node-1")?;
     server.start("up", &["--proxy-mode=userspace".to_owned()])?;

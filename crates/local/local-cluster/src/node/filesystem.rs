@@ -11,8 +11,8 @@ use crate::{
     NODE_BINARY, NODE_HOST_LOOPBACK, NODE_SAVED_IMAGES, NODE_SHARED_IMAGES, NodeDir, NodeSpec,
     REGISTRIES_FILE, Result,
 };
-use isopod_mount_table::Mount;
-use isopod_userns::CGROUP_MOUNT;
+use isopod_host::mounts::Mount;
+use isopod_host::userns::CGROUP_MOUNT;
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, umask};
 use std::fs;
@@ -37,11 +37,11 @@ pub(super) fn enter(boot: &Boot) -> Result<()> {
     let path = NodeDir::at(boot.directory.clone()).root();
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SLAVE, NONE)
         .failed_to("isolate the node's mounts")?;
-    let table = isopod_mount_table::read().failed_to("read the mount table")?;
+    let table = isopod_host::mounts::read().failed_to("read the mount table")?;
     fs::create_dir_all(&path).failed_on("create", &path)?;
     // Refuses a symlink, which `mount` would follow.
     Root::open(&path)?;
-    isopod_local_snapshot::mount_volumes(&boot.directory)?;
+    crate::saved::mount_volumes(&boot.directory)?;
     // Only a mount can become the root.
     mount(Some(&path), &path, NONE, MsFlags::MS_BIND | MsFlags::MS_REC, NONE).failed_on("mount", &path)?;
 
@@ -76,7 +76,7 @@ fn write_files(root: &Root, node: &NodeSpec) -> Result<()> {
     root.write("/etc/hostname", &format!("{}\n", node.name))?;
     root.write("/etc/hosts", &format!("127.0.0.1 localhost\n::1 localhost\n{} {}\n", node.ip(), node.name))?;
     let host = fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-    root.write("/etc/resolv.conf", &isopod_local_network::node_resolv_conf(&host))?;
+    root.write("/etc/resolv.conf", &crate::network::node_resolv_conf(&host))?;
     let uuid = fs::read_to_string("/proc/sys/kernel/random/uuid").failed_to("generate a machine ID")?;
     let initial = [
         ("/etc/passwd", "root:x:0:0:root:/root:/bin/sh\n"),

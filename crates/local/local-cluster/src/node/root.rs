@@ -6,7 +6,7 @@
 use crate::error::Context;
 use crate::layout::fd_path;
 use crate::{HostMount, Result};
-use isopod_mount_table::Mount;
+use isopod_host::mounts::Mount;
 use nix::errno::Errno;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat, openat2};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};

@@ -11,12 +11,12 @@ use crate::cgroup::Cgroup;
 use crate::client::SOCKET;
 use crate::error::Context;
 use crate::layout::fd_path;
+use crate::network::{Config, Network, PublishedPort, Transport};
 use crate::protocol::{self, Request, Response};
 use crate::registries::HostRegistries;
 use crate::{
     CertificateFiles, ClusterDir, ClusterSpec, ClusterStatus, Error, REGISTRIES_FILE, Result, stage,
 };
-use isopod_local_network::{Config, Network, PublishedPort, Transport};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 use nodes::{Nodes, Settings};

@@ -5,8 +5,8 @@ use anyhow::Result;
 use clap::{Args, ValueEnum};
 use isopod_api::quantity::{Format, Quantity};
 use isopod_cli::output::format_error;
+use isopod_local_cluster::network::{PublishedPort, Transport};
 use isopod_local_cluster::{Client, ClusterDir, ClusterSpec, ClusterStatus, Error, NodeSpec, Role, StateDir};
-use isopod_local_network::{PublishedPort, Transport};
 use serde_json::{Value, json};
 
 /// The flag that selects the format.

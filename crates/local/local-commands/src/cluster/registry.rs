@@ -1,8 +1,8 @@
 //! `--registry` of a local cluster: the first server's registry, published on the host's loopback.
 
 use anyhow::{Context, Result, ensure};
+use isopod_local_cluster::network::{GATEWAY, PublishedPort, Transport};
 use isopod_local_cluster::{ClusterDir, ClusterSpec, Role};
-use isopod_local_network::{GATEWAY, PublishedPort, Transport};
 use isopod_registry::Address;
 use std::net::{Ipv4Addr, SocketAddr};
 

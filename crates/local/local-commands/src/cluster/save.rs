@@ -1,6 +1,6 @@
 //! `isopod cluster save`, `export`, `import` and `snapshot`, and the [source](Source) of `create --from`.
 //!
-//! `isopod-local-snapshot` moves the files. The commands here freeze the cluster, keep its images, and decide what of its
+//! `isopod_local_cluster::saved` moves the files. The commands here freeze the cluster, keep its images, and decide what of its
 //! spec a copy gets. Nodes see no files of the host but their mounts, so an imported snapshot loses those and its
 //! published ports, and may keep its flags.
 
@@ -18,8 +18,8 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Subcommand;
 use isopod_cli::output::{format_error, size};
 use isopod_client::{Clock, SystemClock};
+use isopod_local_cluster::saved::{Archive, Draft, Manifest, Snapshots, link_tree};
 use isopod_local_cluster::{Client, ClusterDir, ClusterSpec, Error, Name, StateDir};
-use isopod_local_snapshot::{Archive, Draft, Manifest, Snapshots, link_tree};
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::env::consts::ARCH;
@@ -245,7 +245,7 @@ fn print_list(state: &StateDir, output: OutputFlag) -> Result<()> {
                 objects.push(json!({"name": name, "nodes": nodes, "bytes": totals.bytes, "saved": saved}));
                 rows.push([name, nodes.len().to_string(), size(totals.bytes), saved]);
             }
-            Err(isopod_local_snapshot::Error::NotFound(_)) => {}
+            Err(isopod_local_cluster::saved::Error::NotFound(_)) => {}
             Err(error) => {
                 let error = format_error(&error.into());
                 eprintln!("warning: {error}");
@@ -304,8 +304,8 @@ impl Steps {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use isopod_local_cluster::saved::Totals;
     use isopod_local_cluster::{NodeSpec, Role};
-    use isopod_local_snapshot::Totals;
 
     fn manifest() -> Manifest {
         let spec = ClusterSpec {

@@ -14,8 +14,8 @@ use isopod_api::yaml::Document;
 use isopod_cli::flags::ParsedFlags;
 use isopod_cli::output::format_error;
 use isopod_cli::{config_file, flag_file};
+use isopod_local_cluster::network::PublishedPort;
 use isopod_local_cluster::{ClusterSpec, HostMount, Name, NodeSpec, Role};
-use isopod_local_network::PublishedPort;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -284,7 +284,7 @@ pub(super) fn parse_label(text: &str) -> Result<(String, String)> {
     let faults = [is_qualified_name(key), is_label_value(value)].concat();
     ensure!(faults.is_empty(), "{text}: {}", faults.join("; "));
     ensure!(
-        !isopod_apiserver::is_forbidden_node_label(key),
+        !isopod_rules::node::is_forbidden_label(key),
         "a node may not set the label {key} on itself: set it with `kubectl label node`"
     );
     Ok((key.to_owned(), value.to_owned()))

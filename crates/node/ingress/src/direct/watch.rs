@@ -39,7 +39,7 @@ impl Watch {
 
     /// Whether the response that is about to be written is the last, as every one is during a restart.
     pub(super) fn ends_with_response(&self) -> bool {
-        if isopod_handover::is_draining() {
+        if isopod_connections::handover::is_draining() {
             self.stop.cancel();
         }
         self.is_stopped()

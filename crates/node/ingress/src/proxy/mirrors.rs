@@ -6,7 +6,7 @@ use super::timeouts::Timeouts;
 use crate::upload::{Upload, drain};
 use crate::upstream::Balancer;
 use http::Request;
-use isopod_connection_limits::Shares;
+use isopod_connections::limits::Shares;
 use std::sync::Arc;
 use std::time::Duration;
 

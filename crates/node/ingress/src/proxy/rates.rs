@@ -1,6 +1,6 @@
 //! Counts the requests of clients against rate limits. Each proxy counts for itself, as each nginx does.
 
-use isopod_connection_limits::keys_to_evict;
+use isopod_connections::limits::keys_to_evict;
 use isopod_ingress_core::forwarding::Client;
 use isopod_ingress_core::policy::RateLimit;
 use parking_lot::Mutex;

@@ -10,7 +10,7 @@ use super::server::{IDLE_TIME_MAX, Protocol, Server, identity};
 use super::stream::BackendStream;
 use super::tls::TlsClient;
 use arc_swap::ArcSwap;
-use isopod_connection_limits::{NamespaceShare, Shares};
+use isopod_connections::limits::{NamespaceShare, Shares};
 use isopod_ingress_core::endpoints::Endpoints;
 use isopod_ingress_core::{Backend, PortName};
 use isopod_traffic::{Active, HOLD_TIME_MAX, Meter};

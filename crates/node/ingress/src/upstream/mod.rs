@@ -13,7 +13,7 @@ pub(crate) use isopod_ingress_core::endpoints::ServiceEndpoints;
 
 use cluster::SharedCluster;
 use isopod_client::ObjectKey;
-use isopod_connection_limits::Shares;
+use isopod_connections::limits::Shares;
 use isopod_ingress_core::endpoints::{Endpoints, endpoints};
 use isopod_ingress_core::{Backend, BackendTls, Pages, PortName, Trust};
 use parking_lot::Mutex;

@@ -10,7 +10,7 @@ use crate::workers;
 use hyper::client::conn::http2;
 use hyper::{Request, Response, StatusCode};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use isopod_liveness::dispatch::{self, GuardedSender};
+use isopod_connections::liveness::dispatch::{self, GuardedSender};
 use nix::sys::socket::{setsockopt, sockopt};
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};

@@ -11,8 +11,8 @@ mod serving;
 pub use bootstrap::{Kubeconfigs, no_client};
 pub use client::connect;
 pub use error::Error;
-pub use isopod_client::node_certificate::{CLIENT_FILE, CaBundles, Purpose};
-pub use serving::{FILE as SERVING_FILE, Serving, keep_serving, keep_serving_in, self_signed};
+pub use isopod_client::node_certificate::{CLIENT_FILE, CaBundles, Purpose, SERVING_FILE};
+pub use serving::{Serving, keep_serving, keep_serving_in, self_signed};
 
 use error::unusable;
 use isopod_backoff::Backoff;

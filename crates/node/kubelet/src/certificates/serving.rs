@@ -10,8 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// File name of the certificate and key.
-pub const FILE: &str = "kubelet-server-current.pem";
 /// Lifetime of a self-signed certificate, as upstream.
 const SELF_SIGNED_LIFE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
@@ -70,7 +68,7 @@ pub fn keep_serving_in(
     let own = Identity::server(&user, [node.to_owned()], addresses.iter().copied());
     let identity = Identity { organization, ..own };
     let given = given.map(|leaf| Certificate::of(leaf, Purpose::Serving)).transpose()?;
-    let path = directory.join(FILE);
+    let path = directory.join(super::SERVING_FILE);
     let kept = Certificate::kept(&path, Purpose::Serving).filter(|kept| kept.identity == identity);
     let is_usable = |kept: &Certificate| {
         let failed = |error: &dyn std::error::Error| tracing::warn!(file = %path.display(), %error, "replacing a damaged certificate");

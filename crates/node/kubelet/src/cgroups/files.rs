@@ -9,7 +9,7 @@ pub(super) fn number(dir: &Path, file: &str) -> Option<u64> {
 }
 
 pub(super) fn put(dir: &Path, file: &str, value: &str) -> io::Result<()> {
-    if !isopod_userns::may_use_controller(file) {
+    if !isopod_host::userns::may_use_controller(file) {
         return Ok(());
     }
     let path = dir.join(file);

@@ -5,7 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use isopod_cgroup_delegation::freezer;
+use isopod_host::cgroups::freezer;
 use isopod_kubelet_core::cgroup::{self, Limits};
 use isopod_kubelet_core::huge_pages;
 use k8s_openapi::api::core::v1::Pod;

@@ -33,7 +33,7 @@ pub(crate) fn node_keyring(directories: &[&Path]) -> Keyring {
 }
 
 fn read(path: &Path) -> io::Result<BTreeMap<String, Entry>> {
-    let bytes = isopod_trusted_file::read_entry(path)?;
+    let bytes = isopod_files::trusted::read_entry(path)?;
     let entries = if path.ends_with(FILES[0]) {
         serde_json::from_slice::<DockerConfigJson>(&bytes).map(|config| config.auths)
     } else {

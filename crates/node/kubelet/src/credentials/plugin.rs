@@ -116,7 +116,7 @@ pub(super) async fn invoke(
     limit: Duration,
 ) -> Result<Response, ExecError> {
     let request = serde_json::to_vec(request).map_err(ExecError::EncodeRequest)?;
-    isopod_trusted_file::check_entry(program).map_err(ExecError::Spawn)?;
+    isopod_files::trusted::check_entry(program).map_err(ExecError::Spawn)?;
     let mut command = Command::new(program);
     command.args(&provider.args).envs(provider.env.iter().map(|variable| (&variable.name, &variable.value)));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());

@@ -125,7 +125,7 @@ impl<'a> MountRequest<'a> {
         let name = self.name().to_owned();
         match self.source {
             Source::Inline(inline) => {
-                let handle = isopod_csi_translation::inline_handle(self.uid(), self.volume);
+                let handle = isopod_rules::csi_translation::inline_handle(self.uid(), self.volume);
                 Record { driver: inline.driver.clone(), handle, name, ephemeral: true, ..Record::default() }
             }
             Source::Persistent(..) => {

@@ -65,7 +65,7 @@ pub(crate) async fn restore(cx: &Context) {
 }
 
 fn migrated() -> String {
-    isopod_csi_translation::plugins().collect::<Vec<_>>().join(",")
+    isopod_rules::csi_translation::plugins().collect::<Vec<_>>().join(",")
 }
 
 /// Returns this Node's CSINode. One that is owned by a deleted Node of the same name is replaced.

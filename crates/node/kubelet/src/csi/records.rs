@@ -35,12 +35,12 @@ pub(super) struct Record {
 impl Record {
     /// The volume's name in the node status.
     pub(super) fn unique_name(&self) -> String {
-        isopod_csi_translation::unique_name(&self.driver, &self.handle)
+        isopod_rules::csi_translation::unique_name(&self.driver, &self.handle)
     }
 
     /// The name of the volume's VolumeAttachment.
     pub(super) fn attachment(&self, node: &str) -> String {
-        isopod_csi_translation::attachment(&self.driver, &self.handle, node)
+        isopod_rules::csi_translation::attachment(&self.driver, &self.handle, node)
     }
 
     /// The directory of the staging record, and the staging path.
@@ -50,7 +50,7 @@ impl Record {
             let devices = csi.join("volumeDevices");
             (devices.join(&self.name).join("data"), devices.join("staging").join(&self.name))
         } else {
-            let directory = csi.join(&self.driver).join(isopod_csi_translation::digest(&self.handle));
+            let directory = csi.join(&self.driver).join(isopod_rules::csi_translation::digest(&self.handle));
             (directory.clone(), directory.join("globalmount"))
         }
     }

@@ -113,7 +113,7 @@ impl Registrar for Drivers {
                 v.csi.is_some()
                     || v.persistent_volume_claim.is_some()
                     || v.ephemeral.is_some()
-                    || isopod_csi_translation::inline(v, "").is_some()
+                    || isopod_rules::csi_translation::inline(v, "").is_some()
             };
             if volumes.iter().any(may_use_it) {
                 pod.change(|desired| desired.refresh = true);

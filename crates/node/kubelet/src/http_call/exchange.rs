@@ -124,7 +124,7 @@ async fn over(
 ) -> Result<(Response<Incoming>, AbortOnDrop), Failure> {
     let failed = |e: hyper::Error| Failure::Unanswered(e.to_string());
     let (sender, connection) = isopod_http_connection::client::handshake(stream).await.map_err(failed)?;
-    let (mut sender, connection) = isopod_liveness::dispatch::guard(sender, connection);
+    let (mut sender, connection) = isopod_connections::liveness::dispatch::guard(sender, connection);
     let stop = AbortOnDrop(tokio::spawn(connection).abort_handle());
     Ok((sender.send_request(request).await.map_err(failed)?, stop))
 }
@@ -142,7 +142,7 @@ async fn over_http2(
     let failed = |e: hyper::Error| Failure::Unanswered(e.to_string());
     let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
     let (sender, connection) = handshake.await.map_err(failed)?;
-    let (mut sender, connection) = isopod_liveness::dispatch::guard(sender, connection);
+    let (mut sender, connection) = isopod_connections::liveness::dispatch::guard(sender, connection);
     let stop = AbortOnDrop(tokio::spawn(connection).abort_handle());
     Ok((sender.send_request(request).await.map_err(failed)?, stop))
 }

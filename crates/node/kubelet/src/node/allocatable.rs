@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_host::userns::Delegation;
 use isopod_kubelet_core::reserve::{self, PIDS};
 use isopod_kubelet_core::resources::Amounts;
-use isopod_userns::Delegation;
 
 use super::facts;
 use crate::Error;
@@ -22,7 +22,7 @@ const DONE: &str = "NodeAllocatableEnforced";
 /// Validates the reservations against the machine's capacity.
 pub(crate) fn check(config: &Config) -> Result<(), Error> {
     let pins = config.placing.cpus.is_some() || config.placing.memory.is_some();
-    if pins && !isopod_userns::may_use_controller("cpuset") {
+    if pins && !isopod_host::userns::may_use_controller("cpuset") {
         let text = "the static CPU and memory manager policies need the cpuset cgroup controller, which is not \
                     delegated to the node's user namespace";
         return Err(Error::Config(text.to_owned()));
@@ -72,7 +72,7 @@ fn for_pods(config: &Config) -> Amounts {
 /// Enforces node allocatable on the `kubepods` cgroup, and follows changes of capacity. If usage is above the limit, it
 /// retries until eviction has reduced it.
 pub(crate) async fn hold_pods(kubelet: Arc<Kubelet>) {
-    if let Some(namespace) = isopod_userns::current() {
+    if let Some(namespace) = isopod_host::userns::current() {
         tracing::info!(users = %namespace.uids, groups = %namespace.gids, "running in a user namespace");
         if let Some(warning) = namespace.cgroup.warning() {
             tracing::warn!("{warning}");

@@ -23,9 +23,6 @@ const STALL_MIN: Duration = Duration::from_secs(20);
 /// How much longer until it is not Ready: together as long as upstream waits for its runtime.
 const STALL_MAX: Duration = Duration::from_secs(160);
 
-/// The reason of the `Ready` condition while the disk is faulty.
-pub const DISK_FAULT_REASON: &str = "DiskFault";
-
 /// What is wrong with a disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DiskFault {

@@ -22,7 +22,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::api::{Patch, PatchParams};
 use tokio::sync::Notify;
 
-use super::{disk, facts, register, view};
+use super::{facts, register, view};
 use crate::kubelet::Kubelet;
 
 /// Most names of one image.
@@ -166,7 +166,7 @@ fn conditions(
         (Some(text), _) | (None, Some(text)) => (false, "KubeletNotReady", text.clone()),
         (None, None) => match (kubelet.view.staleness(), &*kubelet.disk_fault.lock()) {
             (Some(text), _) => (false, view::REASON, text),
-            (None, Some(fault)) => (fault.is_ready(), disk::DISK_FAULT_REASON, fault.message()),
+            (None, Some(fault)) => (fault.is_ready(), isopod_rules::node::DISK_FAULT_REASON, fault.message()),
             (None, None) => (true, "KubeletReady", "kubelet is posting ready status".to_owned()),
         },
     };
@@ -360,7 +360,7 @@ fn status_patch(old: Option<&NodeStatus>, new: &NodeStatus) -> Value {
     // The typed Node lacks the field, so its stored value is unknown and every patch has it.
     if NODE_REPORTS_USER_NAMESPACE.is_on() && Gate::KubeletInUserNamespace.is_on() {
         patch["status"]["nodeInfo"]["runningInUserNamespace"] =
-            Value::Bool(isopod_userns::current().is_some());
+            Value::Bool(isopod_host::userns::current().is_some());
     }
     patch
 }

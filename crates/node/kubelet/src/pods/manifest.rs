@@ -98,7 +98,7 @@ pub(super) fn read(
     if size > MANIFEST_MAX {
         return Err(ManifestError::TooLarge(size));
     }
-    let bytes = isopod_trusted_file::read_below(named, path)?;
+    let bytes = isopod_files::trusted::read_below(named, path)?;
     parse(&bytes, path, reader)
 }
 

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use isopod_api::release::Gate;
+use isopod_component_server::traces::Span;
 use isopod_cri::Code;
 use isopod_kubelet_core::probe::Kind;
 use isopod_kubelet_core::spec::Role;
 use isopod_kubelet_core::{
     Action, Host, ImageFacts, Input, LaunchFault, Memory, Observed, Op, Plan, conditions, plan, spec, status,
 };
-use isopod_traces::Span;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use tokio::sync::{mpsc, watch};

@@ -34,7 +34,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use isopod_api::release::changes::kubelet::LOG_ENDPOINTS_CHECK_METHOD;
-use isopod_connection_limits::{Activity, ConnectionLimit, GuardedBody, KeyedLimit};
+use isopod_connections::limits::{Activity, ConnectionLimit, GuardedBody, KeyedLimit};
 use isopod_http_connection::{Dialect, Tolerant, restore_target};
 use isopod_metrics::Target;
 use isopod_pki::tls::HandshakeLog;
@@ -112,7 +112,7 @@ async fn connection(
 ) {
     let peer = client.peer;
     let _ = stream.set_nodelay(true);
-    let stream = isopod_liveness::MonitoredStream::new(stream);
+    let stream = isopod_connections::liveness::MonitoredStream::new(stream);
     let Ok(accepted) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
     let Ok(mut stream) = accepted.inspect_err(|error| HANDSHAKES.failed(peer, error)) else { return };
     // hyper's header timeout starts only with the first byte.

@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use isopod_connection_limits::{Activity, KeyedPermit};
+use isopod_connections::limits::{Activity, KeyedPermit};
 use isopod_cri::v1;
 use isopod_kubelet_core::observed::ContainerState;
 
@@ -209,7 +209,8 @@ async fn try_tunnel(
     let uri: Uri = url.parse()?;
     let io = kubelet.streaming.dial(url).await?;
     let (sender, connection) = http1::handshake(TokioIo::new(io)).await?;
-    let (mut sender, connection) = isopod_liveness::dispatch::guard(sender, connection.with_upgrades());
+    let (mut sender, connection) =
+        isopod_connections::liveness::dispatch::guard(sender, connection.with_upgrades());
     tokio::spawn(async move {
         if let Err(error) = connection.await {
             tracing::debug!(%error, "streaming connection to the container runtime failed");

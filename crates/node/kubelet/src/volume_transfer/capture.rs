@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use isopod_dir_tree::transfer::{Capture, HardLinks, KnownFiles, Staging, Tree};
 use isopod_local_volume::messages::{ReadReport, Writers};
-use isopod_tree_transfer::{Capture, HardLinks, KnownFiles, Staging, Tree};
 
 use super::hooks::{Hook, Phase};
 use super::{NOTE, blocking, freezer, staging_directory};

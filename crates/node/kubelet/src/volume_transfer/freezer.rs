@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitCode, Stdio};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use isopod_cgroup_delegation::{freezer, wait};
+use isopod_host::cgroups::{freezer, wait};
 
 /// The first argument with which the binary runs [`thaw_main`].
 pub const THAW_SUBCOMMAND: &str = "thaw";

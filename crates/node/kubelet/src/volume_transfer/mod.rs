@@ -13,12 +13,12 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use isopod_dir_tree::transfer::{HardLinks, Hashes, Incoming, KnownFiles, Receiver, Sender, Tree};
 use isopod_local_volume::messages::{
     CopyOptions, DEFAULT_FREEZE_SECONDS_MAX, ReadOptions, ReadReport, ReceiveOptions, ReplaceOptions, State,
     StateOptions, Writers,
 };
 use isopod_local_volume::pipe;
-use isopod_tree_transfer::{HardLinks, Hashes, Incoming, KnownFiles, Receiver, Sender, Tree};
 
 use crate::kubelet::Kubelet;
 use crate::volumes::local::{self, incoming_directory};
@@ -232,7 +232,7 @@ pub(crate) async fn digest(kubelet: &Kubelet, name: &str, mut hashes: pipe::Read
 #[cfg(test)]
 mod tests {
     use super::*;
-    use isopod_cgroup_delegation::freezer::{CONTROL_V1, CONTROL_V2};
+    use isopod_host::cgroups::freezer::{CONTROL_V1, CONTROL_V2};
 
     #[tokio::test]
     async fn a_start_thaws_the_cgroups_that_a_crash_has_left_frozen() {

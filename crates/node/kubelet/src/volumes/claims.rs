@@ -148,7 +148,7 @@ async fn find(
     let found =
         found.map_err(|e| failed(ClaimError::GetVolume { name: volume.to_owned(), source: e.into() }))?;
     volumes::check_binding(&claim, &found).map_err(|e| failed(ClaimError::Binding(e)))?;
-    let found = isopod_csi_translation::translated(&found)
+    let found = isopod_rules::csi_translation::translated(&found)
         .map_err(|source| Error::TranslateVolume { name: volume.to_owned(), source })?;
     let is_migrated = matches!(found, Cow::Owned(_));
     let plugin = found.spec.as_ref().and_then(|spec| Plugin::of_persistent(spec, is_migrated));

@@ -4,9 +4,9 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use isopod_csi_translation::Untranslatable;
 use isopod_kubelet_core::resources::HugePagesError;
 use isopod_kubelet_core::volumes::BindingError;
+use isopod_rules::csi_translation::Untranslatable;
 
 use super::mounts::MountError;
 use crate::fs_error::FsError;
@@ -151,7 +151,7 @@ pub(crate) enum Error {
     #[error(transparent)]
     ApplyFsGroup(io::Error),
     #[error(transparent)]
-    UnmappedId(#[from] isopod_userns::UnmappedId),
+    UnmappedId(#[from] isopod_host::userns::UnmappedId),
     #[error(transparent)]
     TranslateInline(Untranslatable),
     #[error(transparent)]

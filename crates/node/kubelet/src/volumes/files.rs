@@ -52,7 +52,7 @@ pub(super) async fn set_up(
     } else {
         return Err(Error::NoPlugin(v.name.clone()));
     };
-    if let Some(namespace) = isopod_userns::current() {
+    if let Some(namespace) = isopod_host::userns::current() {
         made.payload.values().filter_map(|file| file.uid).try_for_each(|uid| namespace.require_user(uid))?;
     }
     let path = place(dir, plugin, &v.name);

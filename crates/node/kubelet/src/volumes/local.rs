@@ -11,7 +11,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
-use isopod_tree_transfer::Incoming;
+use isopod_dir_tree::transfer::Incoming;
 
 use super::mounts;
 
@@ -85,7 +85,7 @@ fn record_claim(record: &Path, claim: &str) -> io::Result<()> {
         return Ok(());
     }
     record.parent().map_or(Ok(()), fs::create_dir_all)?;
-    isopod_atomic_file::write(record, line, isopod_atomic_file::Options::PRIVATE)
+    isopod_files::atomic::write(record, line, isopod_files::atomic::Options::PRIVATE)
 }
 
 /// The directory is world-writable like an `emptyDir`, because the pod's user is not known yet.

@@ -242,7 +242,7 @@ async fn one(
     if let Some(h) = &v.host_path {
         return host(cx, &h.path, h.type_.as_deref(), ending).await.map(at).map_err(failed);
     }
-    if let Some((namespace, gid)) = isopod_userns::current().zip(ownership::fs_group(pod)) {
+    if let Some((namespace, gid)) = isopod_host::userns::current().zip(ownership::fs_group(pod)) {
         namespace.require_group(gid).map_err(|error| failed(error.into()))?;
     }
     if let Some(source) = &v.csi {
@@ -253,10 +253,10 @@ async fn one(
         return Ok(Volume::published(ready, read_only));
     }
     if let Some(found) =
-        isopod_csi_translation::inline(v, pod.metadata.namespace.as_deref().unwrap_or("default"))
+        isopod_rules::csi_translation::inline(v, pod.metadata.namespace.as_deref().unwrap_or("default"))
     {
-        let found =
-            isopod_csi_translation::translated(&found).map_err(|e| failed(Error::TranslateInline(e)))?;
+        let found = isopod_rules::csi_translation::translated(&found)
+            .map_err(|e| failed(Error::TranslateInline(e)))?;
         let read_only = found.spec.as_ref().and_then(|s| s.csi.as_ref()?.read_only) == Some(true);
         let source = csi::Source::Persistent(None, &found);
         let ready =

@@ -7,11 +7,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-pub(super) use isopod_mount_table::{containing, references};
+pub(super) use isopod_host::mounts::{containing, references};
 
 /// All mounts, in the kernel's order.
-pub(super) fn read() -> Vec<isopod_mount_table::Mount> {
-    isopod_mount_table::read().unwrap_or_default()
+pub(super) fn read() -> Vec<isopod_host::mounts::Mount> {
+    isopod_host::mounts::read().unwrap_or_default()
 }
 
 /// Resolves a host directory, which may itself be a symlink, to its path in the mount table.

@@ -154,7 +154,7 @@ pub(crate) fn below(root: &Path) -> Vec<PathBuf> {
     if is_free_of_mounts(root) {
         return Vec::new();
     }
-    let mut out = isopod_mount_table::points_below(&resolve_parent(root)).unwrap_or_default();
+    let mut out = isopod_host::mounts::points_below(&resolve_parent(root)).unwrap_or_default();
     out.reverse();
     out.sort_by_key(|p| std::cmp::Reverse(p.components().count()));
     out

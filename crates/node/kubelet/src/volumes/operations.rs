@@ -44,9 +44,8 @@ impl Plugin {
         ];
         match known.into_iter().find(|(is_set, _)| *is_set) {
             Some((_, name)) => Some(Self::in_tree(name)),
-            None => {
-                isopod_csi_translation::inline(v, "").map(|_| Self { name: CSI.into(), is_migrated: true })
-            }
+            None => isopod_rules::csi_translation::inline(v, "")
+                .map(|_| Self { name: CSI.into(), is_migrated: true }),
         }
     }
 

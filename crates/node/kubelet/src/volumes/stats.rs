@@ -152,7 +152,7 @@ async fn files_of_pod(cx: &csi::Context, pod: Arc<PodShared>) -> Vec<VolumeUsage
         let Some(path) = volumes.paths.get(&v.name) else { continue };
         let usage = match &v.csi {
             Some(inline) => {
-                let handle = isopod_csi_translation::inline_handle(&pod.uid, &v.name);
+                let handle = isopod_rules::csi_translation::inline_handle(&pod.uid, &v.name);
                 csi::usage(cx, &inline.driver, &handle, path).await
             }
             None if is_own => measure(path.clone(), of_directory, STATS_TIMEOUT).await,

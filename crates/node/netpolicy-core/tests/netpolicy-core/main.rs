@@ -11,7 +11,7 @@ mod simulated_kernel;
 use isopod_controller_manager_core::network_policy_peers::{View, reconcile};
 use isopod_controller_manager_core::plan::{Step, Write};
 use isopod_netpolicy_core::{Pod, Ruleset};
-use isopod_proxy_core::input::Family;
+use isopod_nftables::Family;
 use k8s_openapi::api::core::v1 as core;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use serde_json::{Value, json};

@@ -13,8 +13,8 @@ mod removal;
 
 use crate::{Error, links, netns};
 use async_trait::async_trait;
-use isopod_atomic_file::Options;
 use isopod_cri::{PodNetwork, PodNetworkRequest};
+use isopod_files::atomic::Options;
 use list::{Command, List};
 use parking_lot::Mutex;
 use plugin::Attachment;
@@ -148,7 +148,7 @@ impl Cni {
         let mut files: Vec<PathBuf> = entries.filter(is_ours).collect();
         files.sort();
         let file = files.first().ok_or_else(|| Error::NoCniConfig(directory.clone()))?;
-        let bytes = isopod_trusted_file::read_entry(file).map_err(Error::io("read", file))?;
+        let bytes = isopod_files::trusted::read_entry(file).map_err(Error::io("read", file))?;
         List::parse(&bytes).map_err(|fault| Error::BadCniConfig(file.clone(), fault))
     }
 
@@ -164,9 +164,9 @@ impl Cni {
 
     fn keep(&self, pod: &PodAttachment) -> Result<(), Error> {
         let path = self.file(&pod.sandbox_id);
-        let bytes = isopod_checksummed::json::to_vec(pod).expect("plain data");
+        let bytes = isopod_files::checksummed::json::to_vec(pod).expect("plain data");
         // Must survive a power failure: an attachment that is not recorded is never released.
-        isopod_atomic_file::write(&path, bytes, Options::DURABLE).map_err(Error::io("write", &path))
+        isopod_files::atomic::write(&path, bytes, Options::DURABLE).map_err(Error::io("write", &path))
     }
 
     /// Every pod that is, or may be, on the network, and is not being removed from it.
@@ -255,7 +255,8 @@ impl Cni {
 
 /// Reads a pod's record. An unreadable one was truncated by a machine crash, which also ended its pod.
 fn read(path: &Path) -> Option<PodAttachment> {
-    let pod = std::fs::read(path).ok().and_then(|bytes| isopod_checksummed::json::from_slice(&bytes).ok());
+    let pod =
+        std::fs::read(path).ok().and_then(|bytes| isopod_files::checksummed::json::from_slice(&bytes).ok());
     if pod.is_none() {
         tracing::warn!(file = %path.display(), "removing unreadable CNI attachment record");
         let _ = std::fs::remove_file(path);

@@ -40,7 +40,7 @@ pub(crate) async fn run(
     let ipam = input["ipam"]["type"].as_str();
     let ipam = ipam.and_then(|ipam| directories.iter().map(|dir| dir.join(ipam)).find(|path| path.is_file()));
     for binary in std::iter::once(&path).chain(&ipam) {
-        isopod_trusted_file::check_entry(binary).map_err(|error| failed(error.to_string()))?;
+        isopod_files::trusted::check_entry(binary).map_err(|error| failed(error.to_string()))?;
     }
     let output = output(&path, directories, command, attachment, input)
         .await

@@ -60,7 +60,7 @@ impl TrustedZone {
     }
 
     fn write_record(&self, members: &[&str]) -> Result<(), FirewallError> {
-        isopod_atomic_file::write(&self.record, members.join("\n"), isopod_atomic_file::Options::VOLATILE)
+        isopod_files::atomic::write(&self.record, members.join("\n"), isopod_files::atomic::Options::VOLATILE)
             .map_err(FirewallError::Record)
     }
 }

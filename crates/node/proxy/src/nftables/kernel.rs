@@ -2,8 +2,8 @@
 
 use isopod_netfilter::NftablesError;
 use isopod_netfilter::netlink::{Netlink, NetlinkError};
+use isopod_nftables::{Batch, Script};
 use isopod_proxy_core::input::{Family, Protocol};
-use isopod_proxy_core::nftables::{Batch, Script};
 use isopod_proxy_core::{Change, Ruleset, Transaction, affinity, netlink, write_elements};
 
 /// Entries deleted from a map in one batch: about 100 KB.
@@ -90,9 +90,9 @@ fn one_by_one(changes: &[Change]) -> Vec<u8> {
 mod tests {
     use super::*;
     use isopod_netfilter::netlink::Refusal;
+    use isopod_nftables::{Action, TableFamily};
     use isopod_proxy_core::input::{Endpoint, NodePortAddresses, NodeView, Service, ServicePort};
     use isopod_proxy_core::model::{Key, Tuple, Value};
-    use isopod_proxy_core::nftables::{Action, TableFamily};
     use isopod_proxy_core::plan;
     use isopod_testkit::netns::{isolated, run};
     use isopod_testkit::nft;

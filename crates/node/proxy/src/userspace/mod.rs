@@ -256,7 +256,7 @@ impl Userspace {
         });
         obstacles.extend(self.open(wanted).await?);
         if let Some(flows) = translated {
-            isopod_handover::close_unclaimed(Owner::Services);
+            isopod_connections::handover::close_unclaimed(Owner::Services);
             let ipv6 = self.view.families.contains(&Family::V6);
             // Without netfilter, no flow can have been NATed.
             if let Err(error) = tracked::delete_stale_flows(&mut Netlink::default(), flows, ipv6).await {

@@ -11,7 +11,7 @@ use super::{AddressOwner, ListenAddress, UserspaceError, detour};
 use futures::TryStreamExt;
 use futures::future::try_join_all;
 use ipnet::IpNet;
-use isopod_handover::{Owner, Registration};
+use isopod_connections::handover::{Owner, Registration};
 use isopod_proxy_core::input::Protocol;
 use isopod_proxy_core::model::Tuple;
 use nix::libc;
@@ -83,7 +83,7 @@ impl Namespace {
     /// Takes over the namespace of the previous program, in which clients are waiting, if it is intact and has the same
     /// ranges.
     pub(super) async fn take_over(ranges: &[IpNet]) -> Option<Self> {
-        let (descriptor, kept) = isopod_handover::claim(Owner::Services, &kept_name(ranges))?;
+        let (descriptor, kept) = isopod_connections::handover::claim(Owner::Services, &kept_name(ranges))?;
         let file = Arc::new(File::from(descriptor));
         let (node, inside) = (netlink().ok()?, on_thread(Some(file.clone()), netlink).await.ok()?);
         let (link, uplink) = (index(&node, LINK).await.ok()?, index(&inside, INSIDE).await.ok()?);
@@ -164,7 +164,7 @@ impl Namespace {
                 tracing::warn!(%error, "failed to set {file} to {value}: Services may be reachable only from this node");
             }
         }
-        let kept = isopod_handover::keep(Owner::Services, &kept_name(ranges), &file)
+        let kept = isopod_connections::handover::keep(Owner::Services, &kept_name(ranges), &file)
             .map_err(UserspaceError::Namespace)?;
         let new = Self::new(Arc::new(file), kept, (node, link), (inside, uplink), ranges);
         new.route_ranges().await?;

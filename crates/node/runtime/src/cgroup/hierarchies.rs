@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use isopod_userns::CGROUP_MOUNT;
+use isopod_host::userns::CGROUP_MOUNT;
 
 use super::Cgroups;
 
@@ -86,7 +86,7 @@ mod tests {
                      32 29 0:28 / /sys/fs/cgroup/misc rw - cgroup cgroup rw,misc\n\
                      33 29 0:29 / /sys/fs/cgroup/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
                      34 25 0:29 / /mnt/cpu rw - cgroup cgroup rw,cpu,cpuacct\n";
-        let cgroups = Cgroups::from_mounts(&isopod_mount_table::parse(table.as_bytes()));
+        let cgroups = Cgroups::from_mounts(&isopod_host::mounts::parse(table.as_bytes()));
         let expected = ["systemd", "misc", "cpu,cpuacct"]
             .map(|name| (name, Path::new(CGROUP_MOUNT).join(name).join("a")));
         assert_eq!(cgroups.v1_view("/a"), expected);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use isopod_userns::may_use_controller;
+use isopod_host::userns::may_use_controller;
 
 use super::{Cgroups, number};
 use crate::error::{Context, Error};

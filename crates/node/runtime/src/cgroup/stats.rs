@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use isopod_userns::may_use_controller;
+use isopod_host::userns::may_use_controller;
 
 use super::process_table::ProcessTable;
 use super::{Cgroups, field, number};

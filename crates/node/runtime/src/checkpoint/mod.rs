@@ -13,8 +13,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use isopod_atomic_file::{Durability, Options};
 use isopod_cri::Error as CriError;
+use isopod_files::atomic::{Durability, Options};
 use jiff::Timestamp;
 use serde_json::json;
 use tokio::process::Command;
@@ -151,7 +151,7 @@ fn pack(
     // The archive appears atomically, and only root can read it.
     let options = Options { mode: 0o600, durability: Durability::ProcessCrash };
     let more = [("spec.dump", bundle.join("config.json")), ("container.log", record.log_path.clone().into())];
-    isopod_atomic_file::write_with(location, options, |file| archive(file, work, &more)).what(what)
+    isopod_files::atomic::write_with(location, options, |file| archive(file, work, &more)).what(what)
 }
 
 /// Archives the contents of `directory`, plus those files of `more` that exist.

@@ -1,6 +1,6 @@
 //! The checks that differ on a node that is root only inside a user namespace.
 
-use isopod_userns::{Delegation, UserNamespace};
+use isopod_host::userns::{Delegation, UserNamespace};
 
 use super::{Check, Level};
 
@@ -65,7 +65,7 @@ pub(super) fn apparmor() -> Check {
 
 #[cfg(test)]
 mod tests {
-    use isopod_userns::IdMap;
+    use isopod_host::userns::IdMap;
 
     use super::*;
 

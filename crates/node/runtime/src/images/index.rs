@@ -7,8 +7,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use isopod_atomic_file::Options;
 use isopod_cri::Reference;
+use isopod_files::atomic::Options;
 
 use super::ImageStore;
 use crate::error::{Context, Error};
@@ -86,7 +86,7 @@ impl Index {
     /// The file's content, in the oldest format version that describes the index.
     pub(super) fn encode(&mut self) -> Result<Vec<u8>, Error> {
         self.version = if self.format == LayerFormat::Overlay { VERSION_OVERLAY } else { VERSION };
-        isopod_checksummed::json::to_vec(self).map_err(Error::invalid)
+        isopod_files::checksummed::json::to_vec(self).map_err(Error::invalid)
     }
 
     /// The format that the store must keep; `None` if it has no layers.
@@ -226,7 +226,7 @@ impl ImageStore {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Ok(Index::default()),
             Err(e) => return Err(e).what(|| format!("read {}", path.display())),
         };
-        let index: Index = isopod_checksummed::json::from_slice(&bytes).map_err(|e| {
+        let index: Index = isopod_files::checksummed::json::from_slice(&bytes).map_err(|e| {
             Error::Invalid(format!(
                 "image index {} is corrupt, and is replaced at the next start: {e}",
                 path.display()
@@ -253,7 +253,7 @@ impl ImageStore {
         if index != before || index.version == 0 {
             // Removing an image must work on a full disk.
             let path = self.index_path();
-            isopod_atomic_file::write_reserved(&path, index.encode()?, Options::PRIVATE)
+            isopod_files::atomic::write_reserved(&path, index.encode()?, Options::PRIVATE)
                 .what(|| format!("write {}", path.display()))?;
         }
         Ok(answer)
@@ -419,7 +419,7 @@ impl ImageStore {
 
 /// Replaces `path`: a crash leaves the old content or the new one.
 pub(crate) fn write_atomically(path: &std::path::Path, bytes: &[u8]) -> Result<(), Error> {
-    isopod_atomic_file::write(path, bytes, Options::PRIVATE).what(|| format!("write {}", path.display()))
+    isopod_files::atomic::write(path, bytes, Options::PRIVATE).what(|| format!("write {}", path.display()))
 }
 
 /// Removes a directory tree. Succeeds if it does not exist.

@@ -37,8 +37,8 @@ impl ImageStore {
     fn index_damage(&self) -> Option<String> {
         match std::fs::read(self.index_path()) {
             Ok(bytes) => {
-                let error = isopod_checksummed::json::from_slice::<Index>(&bytes).err()?;
-                let version = isopod_checksummed::json::from_slice(&bytes)
+                let error = isopod_files::checksummed::json::from_slice::<Index>(&bytes).err()?;
+                let version = isopod_files::checksummed::json::from_slice(&bytes)
                     .ok()
                     .and_then(|index: serde_json::Value| index["version"].as_u64());
                 version

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use isopod_cri::v1::{ContainerMetrics, LinuxContainerResources, Metric, PodSandboxMetrics, UInt64Value};
-use isopod_mount_table::device_name;
+use isopod_host::mounts::device_name;
 use nix::sys::stat::{major, minor};
 
 use cgroup_files::CgroupFiles;

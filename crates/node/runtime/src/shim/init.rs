@@ -16,7 +16,7 @@ use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
-use isopod_userns::Delegation;
+use isopod_host::userns::Delegation;
 use libcgroups::common::{CgroupConfig, CgroupManager, ControllerOpt, create_cgroup_manager};
 use libcontainer::container::{ContainerStatus, State};
 use libcontainer::oci_spec::runtime::{Hook, Hooks, Linux, LinuxNamespaceType, Spec};
@@ -159,7 +159,7 @@ impl Container<'_> {
     }
 
     fn enter_cgroup(&self) -> Result<(), Error> {
-        let nested = isopod_userns::current();
+        let nested = isopod_host::userns::current();
         if nested.is_some_and(|namespace| namespace.cgroup == Delegation::Unavailable) {
             return Ok(());
         }

@@ -70,7 +70,8 @@ pub(crate) fn prepare(setup: &Setup) -> Result<(), Error> {
 fn set_sysctl(path: &str, value: &str) -> std::io::Result<()> {
     match std::fs::write(Path::new("/proc").join(path), value) {
         Err(e)
-            if e.kind() == std::io::ErrorKind::ReadOnlyFilesystem && isopod_userns::current().is_some() =>
+            if e.kind() == std::io::ErrorKind::ReadOnlyFilesystem
+                && isopod_host::userns::current().is_some() =>
         {
             let procfs = crate::trees::new_filesystem("proc", &[], 0).map_err(|_| e)?;
             let file = openat(&procfs, path, OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())?;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use caps::{CapSet, CapsHashSet};
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext};
-use isopod_userns::UserNamespace;
+use isopod_host::userns::UserNamespace;
 use serde_json::{Value, json};
 
 use super::StagedMount;
@@ -67,7 +67,7 @@ impl Node {
             seccomp: Path::new("/proc/sys/kernel/seccomp").exists(),
             kernel: crate::checks::kernel_release().1,
             oom_score: score.trim().parse().unwrap_or(0),
-            nested: isopod_userns::current(),
+            nested: isopod_host::userns::current(),
         })
     }
 
@@ -155,7 +155,7 @@ fn devices_below(dir: &Path, target: &str, depth: usize, found: &mut impl FnMut(
         let Ok(kind) = entry.file_type() else { continue };
         let target = format!("{target}/{name}");
         // LXC mounts its devices on regular files.
-        let may_be_mounted = kind.is_file() && isopod_userns::current().is_some();
+        let may_be_mounted = kind.is_file() && isopod_host::userns::current().is_some();
         if SKIPPED.contains(&name.as_str()) {
         } else if kind.is_dir() && depth < DEPTH_MAX {
             devices_below(&entry.path(), &target, depth + 1, found);

@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use isopod_api::keys::MOUNT_IDENTITIES;
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext, Mount, MountPropagation};
-use isopod_userns::CGROUP_MOUNT;
+use isopod_host::userns::CGROUP_MOUNT;
 use serde_json::{Value, json};
 
 use super::{CgroupMounts, Input, StagedMount, Staging};
@@ -66,7 +66,7 @@ pub(super) fn mounts(
             let identity = identities.get(&mount.container_path).copied();
             let source = source(mount, &target, identity)?;
             if mount.propagation == MountPropagation::PropagationBidirectional as i32 {
-                let table = isopod_mount_table::read().what(|| "read the mount table".to_owned())?;
+                let table = isopod_host::mounts::read().what(|| "read the mount table".to_owned())?;
                 require_shared(&source.canonicalize().unwrap_or_else(|_| source.clone()), &table)?;
             }
             let source = stage.put(source, identity, mapped);
@@ -172,8 +172,8 @@ fn source(mount: &Mount, target: &str, identity: Option<(u64, u64)>) -> Result<P
 
 /// On a private mount, a container's mounts would never reach the host, and a CSI driver's volumes would be empty
 /// directories. The message starts as containerd's does.
-fn require_shared(source: &Path, table: &[isopod_mount_table::Mount]) -> Result<(), Error> {
-    match isopod_mount_table::containing(table, source) {
+fn require_shared(source: &Path, table: &[isopod_host::mounts::Mount]) -> Result<(), Error> {
+    match isopod_host::mounts::containing(table, source) {
         Some(mount) if !mount.is_shared => Err(Error::Precondition(format!(
             "path {source:?} is mounted on {:?} but it is not a shared mount, which Bidirectional propagation needs: \
              run `mount --make-rshared {}` on the node",
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn bidirectional_propagation_is_refused_on_a_private_mount() {
-        let table = isopod_mount_table::parse(
+        let table = isopod_host::mounts::parse(
             b"1 0 8:1 / / rw - ext4 a rw\n2 1 8:2 / /var rw shared:1 - ext4 b rw\n",
         );
         require_shared(Path::new("/var/lib/kubelet"), &table).unwrap();

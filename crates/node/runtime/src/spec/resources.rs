@@ -109,7 +109,7 @@ pub(crate) fn limits(resources: &LinuxContainerResources, swap_accounting: bool)
 #[cfg(test)]
 mod tests {
     use isopod_cri::v1::LinuxContainerConfig;
-    use isopod_userns::{Delegation, IdMap, UserNamespace};
+    use isopod_host::userns::{Delegation, IdMap, UserNamespace};
 
     use super::*;
 

@@ -93,7 +93,7 @@ pub(super) fn read(path: &Path, facts: &ConditionInput<'_>) -> Result<Value, Err
         return Err(Error::Invalid(format!("{name} is not absolute")));
     }
     let mut bytes = Vec::new();
-    isopod_trusted_file::open(path)
+    isopod_files::trusted::open(path)
         .and_then(|file| file.take(BYTES_MAX + 1).read_to_end(&mut bytes))
         .verbatim(|| format!("cannot load {name}"))?;
     if bytes.len() as u64 > BYTES_MAX {

@@ -5,8 +5,8 @@
 
 use super::mounts::set_propagation;
 use anyhow::{Context, Result};
-use isopod_cgroup_delegation::delegate_cgroup;
-use isopod_mount_table::Mount;
+use isopod_host::cgroups::delegate_cgroup;
+use isopod_host::mounts::Mount;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{AccessFlags, access};
@@ -21,7 +21,7 @@ pub(super) fn prepare() -> Result<()> {
     if own.lines().any(|line| !line.ends_with(":/")) {
         unshare(CloneFlags::CLONE_NEWCGROUP).context("failed to create a cgroup namespace")?;
     }
-    let table = isopod_mount_table::read().context("failed to read the mount table")?;
+    let table = isopod_host::mounts::read().context("failed to read the mount table")?;
     let foreign: Vec<&Mount> = table.iter().filter(|entry| needs_remount(entry)).collect();
     if !foreign.is_empty() {
         // If these are shared volumes, unmounting would propagate to the host.
@@ -94,7 +94,7 @@ mod tests {
                 Some("none,name=systemd"),
             ),
         ] {
-            let entry = &isopod_mount_table::parse(format!("2 1 0:1 {mount} - {filesystem}").as_bytes())[0];
+            let entry = &isopod_host::mounts::parse(format!("2 1 0:1 {mount} - {filesystem}").as_bytes())[0];
             let options = needs_remount(entry).then(|| hierarchy_options(entry, own));
             assert_eq!(options.as_deref(), expected, "{mount}");
         }

@@ -63,7 +63,7 @@ fn prepare() -> Result<()> {
         "{VARIABLE} is set, but this process is in the host's PID namespace: remove --pid=host, or unset the variable \
          outside a container"
     );
-    let table = isopod_mount_table::read().context("failed to read the mount table")?;
+    let table = isopod_host::mounts::read().context("failed to read the mount table")?;
     // A second process, as from `docker exec`, must not hide the state of the first.
     if mounts::is_prepared(&table) {
         return Ok(());

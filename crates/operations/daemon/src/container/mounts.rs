@@ -3,7 +3,7 @@
 //! A container's own `/run` survives a restart, and the runtime would take its files for those of running pods.
 
 use anyhow::{Context, Result};
-use isopod_mount_table::Mount;
+use isopod_host::mounts::Mount;
 use nix::mount::{MsFlags, mount};
 use std::fs::File;
 use std::os::fd::AsRawFd;
@@ -66,7 +66,7 @@ mod tests {
 
     fn table(mounts: &[(&str, &str)]) -> Vec<Mount> {
         let line = |(point, source): &(&str, &str)| format!("2 1 0:1 / {point} rw - tmpfs {source} rw\n");
-        isopod_mount_table::parse(mounts.iter().map(line).collect::<String>().as_bytes())
+        isopod_host::mounts::parse(mounts.iter().map(line).collect::<String>().as_bytes())
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::net::{SocketAddr, TcpListener};
 #[derive(Debug, Clone)]
 pub struct Machine {
     /// Its data directory and addresses, and whether it runs a node. CNI plugins have requirements of their own.
-    pub server: isopod_node_ip::Server,
+    pub server: crate::node_ip::Server,
     /// The port of the API server.
     pub https_port: u16,
     /// The port of the kubelet.
@@ -156,7 +156,7 @@ async fn inspect(machine: &Machine) -> Result<Vec<Finding>> {
     let mut findings = essentials(machine, is_server);
     if is_server {
         let problem =
-            isopod_node_ip::check::server(&machine.server).await.err().map(|error| format!("{error:#}"));
+            crate::node_ip::check::server(&machine.server).await.err().map(|error| format!("{error:#}"));
         findings.push(Finding::new("addresses", problem, ""));
     }
     if machine.server.has_node && nix::unistd::geteuid().is_root() {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use async_trait::async_trait;
 use futures::StreamExt;
 use hyper_util::rt::TokioIo;
-use isopod_liveness::dispatch::ChannelExecutor;
+use isopod_connections::liveness::dispatch::ChannelExecutor;
 use isopod_plugin_api::Bytes;
 use prost::Message;
 use tonic::codegen::http::HeaderMap;

@@ -11,7 +11,7 @@ mod watch;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_liveness::dispatch::ChannelExecutor;
+use isopod_connections::liveness::dispatch::ChannelExecutor;
 use isopod_pki::key::PrivateKey;
 use isopod_pki::tls::{KeyPairError, ServerTrust, install_provider, key_pair};
 use isopod_pki::x509::Roots;
@@ -88,12 +88,12 @@ fn channel(endpoint: &str, tls: Option<&TlsConfig>) -> Result<Channel, Error> {
         .executor(ChannelExecutor::default())
         .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
-        .tcp_keepalive(Some(isopod_liveness::KEEP_ALIVE_IDLE))
-        .tcp_keepalive_interval(Some(isopod_liveness::KEEP_ALIVE_INTERVAL))
-        .tcp_keepalive_retries(Some(isopod_liveness::KEEP_ALIVE_PROBES))
+        .tcp_keepalive(Some(isopod_connections::liveness::KEEP_ALIVE_IDLE))
+        .tcp_keepalive_interval(Some(isopod_connections::liveness::KEEP_ALIVE_INTERVAL))
+        .tcp_keepalive_retries(Some(isopod_connections::liveness::KEEP_ALIVE_PROBES))
         // Pings are sent only while a stream is open, as etcd demands, and so cover unacknowledged data.
-        .http2_keep_alive_interval(isopod_liveness::PING_INTERVAL)
-        .keep_alive_timeout(isopod_liveness::PING_TIMEOUT)
+        .http2_keep_alive_interval(isopod_connections::liveness::PING_INTERVAL)
+        .keep_alive_timeout(isopod_connections::liveness::PING_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     if secure {

@@ -16,7 +16,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Body;
 use hyper_util::client::legacy;
 use hyper_util::rt::TokioTimer;
-use isopod_liveness::dispatch::DispatchLock;
+use isopod_connections::liveness::dispatch::DispatchLock;
 use percent_encoding::percent_decode_str;
 use tower::BoxError;
 use url::Url;

@@ -2,7 +2,7 @@
 
 /// The error message for an invalid schedule.
 pub(super) fn fault(schedule: &str) -> Option<String> {
-    isopod_cron::Schedule::parse(schedule).err().map(|error| error.to_string())
+    isopod_rules::cron::Schedule::parse(schedule).err().map(|error| error.to_string())
 }
 
 #[cfg(test)]

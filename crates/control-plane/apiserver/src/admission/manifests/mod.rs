@@ -108,7 +108,7 @@ fn read(directory: &Path) -> Result<Files, ManifestError> {
     let failed = |path: &Path, source: io::Error| ManifestError::Read { path: path.to_owned(), source };
     let list = || -> io::Result<Vec<PathBuf>> {
         // Whoever can write to the directory can remove a policy.
-        isopod_trusted_file::check(directory)?;
+        isopod_files::trusted::check(directory)?;
         std::fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.path())).collect()
     };
     let mut paths = list().map_err(|source| failed(directory, source))?;
@@ -117,7 +117,7 @@ fn read(directory: &Path) -> Result<Files, ManifestError> {
         ["yaml", "yml", "json"].iter().any(|known| extension.eq_ignore_ascii_case(known)) && !path.is_dir()
     });
     paths.sort();
-    let content = |path: PathBuf| match isopod_trusted_file::read_below(directory, &path) {
+    let content = |path: PathBuf| match isopod_files::trusted::read_below(directory, &path) {
         Ok(bytes) => Ok((path, bytes)),
         Err(source) => Err(failed(&path, source)),
     };

@@ -11,7 +11,7 @@ use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::admission::webhook::{annotation, answer, denial};
 use isopod_apiserver_core::admission::{AdmissionPhase, Target, review};
-use isopod_traces::{Kind, Span};
+use isopod_component_server::traces::{Kind, Span};
 
 use super::hook::Hook;
 use crate::layers::{AdmissionRequest, Objects};

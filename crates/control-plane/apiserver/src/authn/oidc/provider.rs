@@ -12,7 +12,7 @@ use http::header::AUTHORIZATION;
 use http::{Method, StatusCode};
 use isopod_client::{Clock, SystemClock};
 use isopod_http_connection::client::{self, Client, Dialer, Proxies, Request, Settings};
-use isopod_jwt::{Algorithm, Jwk, Jws, ParseError};
+use isopod_pki::jwt::{Algorithm, Jwk, Jws, ParseError};
 use rustls::ClientConfig;
 use serde_json::Value;
 use tokio::sync::Mutex;
@@ -211,7 +211,7 @@ impl Provider {
         self.fetches.lock().record(body.as_deref().ok(), SystemClock.now());
         let set = serde_json::from_slice(&body?)
             .map_err(|error| FetchError::Json { url: keys.to_owned(), error })?;
-        Ok(isopod_jwt::parse_key_set(&set))
+        Ok(isopod_pki::jwt::parse_key_set(&set))
     }
 
     async fn get(&self, url: &str) -> Result<Value, FetchError> {

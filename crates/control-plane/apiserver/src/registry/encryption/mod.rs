@@ -15,7 +15,7 @@ mod sealing;
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use isopod_traces::{Kind, Span};
+use isopod_component_server::traces::{Kind, Span};
 
 pub use config::{ConfigError, parse};
 pub use followed::Encryption;

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use isopod_traces::Span;
+use isopod_component_server::traces::Span;
 
 use super::{Encryption, EncryptionError, Transformer, is_encrypted};
 

@@ -6,8 +6,8 @@ use crate::cluster::arguments::FlagParser;
 use crate::cluster::progress::Progress;
 use crate::cluster::resources::require_disk;
 use anyhow::Result;
+use isopod_local_cluster::saved::{Method, Snapshot, link_tree};
 use isopod_local_cluster::{ClusterDir, ClusterSpec, Name, StateDir};
-use isopod_local_snapshot::{Method, Snapshot, link_tree};
 use std::path::Path;
 
 /// A snapshot that cannot be deleted while a cluster is created from it.

@@ -6,7 +6,7 @@
 use super::{AGENTS, SERVERS, Target, Translator, USE_REGISTRIES_FILE, kubeadm};
 use anyhow::Result;
 use isopod_local_cluster::Role;
-use isopod_local_network::PublishedPort;
+use isopod_local_cluster::network::PublishedPort;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::collections::BTreeMap;

@@ -330,7 +330,7 @@ mod tests {
 
     #[test]
     fn each_local_file_system_of_the_node_is_exported_once_with_its_devices_counters() {
-        let mounts = isopod_mount_table::parse(
+        let mounts = isopod_host::mounts::parse(
             b"1 0 8:1 / / rw - ext4 /dev/sda1 rw\n2 1 8:1 /a /b rw - ext4 /dev/sda1 rw\n\
               3 1 0:5 / /nfs rw - nfs4 server:/ rw\n4 1 8:16 / /k/pods/1/v rw - xfs /dev/sdb rw\n",
         );

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use isopod_mount_table::Mount;
+use isopod_host::mounts::Mount;
 
 use crate::node::facts::{self, Disk};
 
@@ -52,7 +52,7 @@ impl FileSystem {
 /// Measures the node's file systems.
 pub(super) fn measure() -> Vec<FileSystem> {
     let diskstats = std::fs::read_to_string("/proc/diskstats").unwrap_or_default();
-    of_mounts(&isopod_mount_table::read().unwrap_or_default(), &diskstats, facts::disk)
+    of_mounts(&isopod_host::mounts::read().unwrap_or_default(), &diskstats, facts::disk)
 }
 
 /// One file system for each device.

@@ -15,10 +15,10 @@ use std::path::Path;
 use std::sync::{Arc, LazyLock};
 
 use http::{Response, StatusCode};
+use isopod_host::mounts::device_name;
 use isopod_kubelet_core::numa::topology::{Level, Topology};
 use isopod_kubelet_core::spec;
 use isopod_metrics::{Exposition, Labels, Type};
-use isopod_mount_table::device_name;
 use jiff::Timestamp;
 
 use super::measure::{self, PodUse};

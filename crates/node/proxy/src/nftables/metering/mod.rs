@@ -5,8 +5,8 @@ mod counting;
 mod holding;
 
 use isopod_netfilter::queue::{self, Queue};
+use isopod_nftables::QueueSupport;
 use isopod_proxy_core::model::{Port, Tuple};
-use isopod_proxy_core::nftables::QueueSupport;
 use isopod_proxy_core::{Family, Frontend, FrontendConfig, FrontendTable, HOLD_QUEUE, Protocol};
 use std::collections::HashMap;
 use std::net::SocketAddr;

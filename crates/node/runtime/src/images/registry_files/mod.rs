@@ -66,7 +66,7 @@ fn clean(path: &str) -> String {
 
 fn read_limited(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    isopod_trusted_file::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    isopod_files::trusted::open(path)?.take(BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if bytes.len() as u64 > BYTES_MAX {
         return Err(io::Error::other(format!("the file is larger than {} MiB", BYTES_MAX >> 20)));
     }

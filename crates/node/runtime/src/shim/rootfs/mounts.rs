@@ -67,7 +67,7 @@ pub(super) fn mount(root: &mut Root, mount: &Mount, namespaces: &[LinuxNamespace
             )
         }
         (None, _) => match create(filesystem, source, &options) {
-            Err(nix::Error::EPERM) if isopod_userns::current().is_some() => {
+            Err(nix::Error::EPERM) if isopod_host::userns::current().is_some() => {
                 let has_pid_namespace = namespaces.contains(&LinuxNamespaceType::Pid);
                 let again =
                     |attributes| create(filesystem, source, &Options { attributes, ..options_of(mount) });

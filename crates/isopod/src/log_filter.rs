@@ -1,0 +1,44 @@
+//! The filter of `--log-level`, whose targets are the paths of Rust modules.
+//!
+//! A filter that worked with a release keeps working when code moves to another crate.
+
+/// The target that a release had, and the module that has its code now.
+const MOVED: [(&str, &str); 8] = [
+    ("isopod_backup", "isopod_snapshot_commands"),
+    ("isopod_connection_limits", "isopod_connections::limits"),
+    ("isopod_handover", "isopod_connections::handover"),
+    ("isopod_load_balancer", "isopod_network::load_balancer"),
+    ("isopod_node_ip", "isopod_lifecycle::node_ip"),
+    ("isopod_snapshot", "isopod_store_snapshot"),
+    ("isopod_traces", "isopod_component_server::traces"),
+    ("isopod_volumes", "isopod_backup"),
+];
+
+/// Adds a directive for the present module of each one that names a moved target. Later directives win, so those that
+/// name a present module come last.
+pub(crate) fn with_moved_targets(filter: &str) -> String {
+    let moved = |directive: &str| {
+        MOVED.iter().find_map(|(old, new)| {
+            let rest = directive.strip_prefix(old)?;
+            (rest.is_empty() || rest.starts_with([':', '=', '['])).then(|| format!("{new}{rest},"))
+        })
+    };
+    filter.split(',').filter_map(moved).collect::<String>() + filter
+}
+
+#[cfg(test)]
+mod tests {
+    use super::with_moved_targets;
+
+    #[test]
+    fn filter_with_a_moved_target_selects_its_present_module() {
+        for (filter, added) in [
+            ("info,isopod_kubelet=debug", ""),
+            ("isopod_backup_repository=debug", ""),
+            ("warn,isopod_volumes::backup=debug", "isopod_backup::backup=debug,"),
+            ("isopod_handover", "isopod_connections::handover,"),
+        ] {
+            assert_eq!(with_moved_targets(filter), format!("{added}{filter}"));
+        }
+    }
+}

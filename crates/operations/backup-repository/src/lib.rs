@@ -1,0 +1,41 @@
+//! Backups in a restic repository, which `rustic_core` creates, opens, checks and prunes.
+//!
+//! Packs and their index are written and read here. The library's archiver reads holes as zeros, hands each small file
+//! through five threads, and trusts an index whose packs are gone.
+//!
+//! A [`Backup`] is one restic snapshot of each volume, at `/volumes/NAMESPACE/CLAIM`, and one of `/cluster`, which is
+//! written last. Tags tie them together, so they survive `restic copy`. Until a tree is known to be whole, its snapshot is
+//! a [`Draft`] under another path; the next backup continues from a draft that is left over.
+//!
+//! Files come and go as the streams of `isopod_dir_tree::transfer`, so only the machine that opens the repository has its
+//! passphrase. All functions block.
+
+#![warn(missing_docs)]
+
+mod archive;
+mod backend;
+mod catalog;
+mod chunks;
+mod damage;
+mod error;
+mod index;
+mod keys;
+mod lock;
+mod node;
+mod pack;
+mod prune;
+mod repository;
+mod restore;
+mod retention;
+mod save;
+mod store;
+
+pub use catalog::{Backup, Description, Saved, Scope, TreePath};
+pub use chunks::Stream;
+pub use damage::{Findings, Share, Verification};
+pub use error::Error;
+pub use lock::{Holder, LockOwner};
+pub use repository::{Access, Repository};
+pub use retention::Retention;
+pub use save::{Baseline, Draft};
+pub use store::{Directory, Store};

@@ -1,0 +1,209 @@
+//! Restores the files of claims that exist, in a running cluster.
+//!
+//! The files arrive under another name, and then take the place of the volume's directory, which is moved aside.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, Result, bail, ensure};
+use isopod_api::local_directory::DirectoryState;
+use isopod_backup_repository::{Backup, Repository, Saved};
+use isopod_cli::output::{format_error, size};
+use isopod_client::Api;
+use isopod_client::api_error::{has_code, is_conflict};
+use isopod_local_volume::Move;
+use isopod_local_volume::messages::ReplaceOptions;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use kube::ResourceExt;
+use kube::api::{DeleteParams, PostParams};
+use sha2::{Digest, Sha256};
+
+use super::contents::{Entry, Manifest};
+use super::restore::Flags;
+use super::upload;
+use crate::cluster::{self, Cluster, Volume};
+use crate::wait;
+
+/// A volume that is restored.
+struct Target<'a> {
+    volume: &'a Volume,
+    /// `None` if the backup was not meant to have its files, and it starts empty.
+    saved: Option<&'a Saved>,
+    has_directory: bool,
+}
+
+fn node_name(pod: &Pod) -> Option<&str> {
+    pod.spec.as_ref()?.node_name.as_deref().filter(|_| pod.metadata.uid.is_some())
+}
+
+/// `claims` are `NAMESPACE/NAME`; without any, it restores those that have lost their volume.
+pub(super) fn restore(
+    cluster: &Cluster,
+    repository: &Repository,
+    backup: &Backup,
+    claims: &[String],
+    flags: &Flags,
+) -> Result<()> {
+    let (manifest, nodes) = (Manifest::read(repository, backup)?, cluster.nodes()?);
+    let volumes = cluster.volumes(&nodes, flags.namespace.as_deref())?;
+    if let Some(claim) = claims.iter().find(|claim| volumes.iter().all(|volume| volume.label() != **claim)) {
+        bail!(
+            "{claim} is not a bound claim of the built-in provisioner: restore its namespace with --skip-existing instead"
+        );
+    }
+    let (mut targets, mut lacking) = (Vec::new(), 0);
+    for volume in volumes.iter().filter(|volume| claims.is_empty() || claims.contains(&volume.label())) {
+        match target(cluster, backup, &manifest, volume, claims.is_empty()).with_context(|| volume.label()) {
+            Err(error) if claims.is_empty() => {
+                eprintln!("warning: {}", format_error(&error));
+                lacking += 1;
+            }
+            found => targets.extend(found?),
+        }
+    }
+    let pods = cluster.present_and_future_pods(targets.iter().map(|target| target.volume))?;
+    let places = place(cluster, repository, &targets, &pods, flags)?;
+    for target in &targets {
+        let (label, node) = (target.volume.label(), &places[&target.volume.name]);
+        let what = target.saved.map_or_else(|| "an empty volume".to_owned(), |saved| size(saved.bytes()));
+        if flags.dry_run {
+            println!("{label}: would restore {what} on {}", node.name_any());
+            continue;
+        }
+        let aside = put_back(cluster, repository, backup, target, node).context(label.clone())?;
+        println!(
+            "{label}: {what} on {}{}",
+            node.name_any(),
+            aside.map(|path| format!("; the previous files are in {path}")).unwrap_or_default()
+        );
+        let is_stranded = |pod: &&Pod| {
+            target.volume.is_used_by(pod) && node_name(pod).is_some_and(|own| own != node.name_any())
+        };
+        pods.iter().filter(is_stranded).try_for_each(|pod| release(cluster, pod))?;
+    }
+    if targets.is_empty() && lacking == 0 {
+        println!("no claim has lost its volume");
+    }
+    ensure!(lacking == 0, "{lacking} volumes were not restored");
+    Ok(())
+}
+
+/// `None` if only a lost volume is wanted, and it is not one.
+fn target<'a>(
+    cluster: &Cluster,
+    backup: &'a Backup,
+    manifest: &Manifest,
+    volume: &'a Volume,
+    only_lost: bool,
+) -> Result<Option<Target<'a>>> {
+    let state = volume
+        .has_node
+        .then(|| wait(cluster::state(&cluster.node(&volume.node), &volume.name, None)))
+        .transpose();
+    let has_directory =
+        state.context("if its node is gone for good, delete the Node")?.is_some_and(|state| state.exists);
+    let is_new = DirectoryState::of(&volume.object) == Some(DirectoryState::Pending);
+    if only_lost && (has_directory || volume.has_node && is_new) {
+        return Ok(None);
+    }
+    ensure!(Move::active(&volume.object).is_none(), "it is being moved");
+    let entry: Option<&Entry> = manifest.volumes.iter().find(|entry| entry.place() == volume.place());
+    let saved = entry.and_then(|entry| entry.saved(backup));
+    let starts_empty = only_lost
+        && (is_new
+            || manifest.skipped.iter().any(|skipped| skipped.has_files && skipped.claim == volume.label()));
+    ensure!(
+        saved.is_some() || starts_empty,
+        "backup {} does not have its files: name an earlier one from `isopod backup list`",
+        backup.name
+    );
+    Ok(Some(Target { volume, saved, has_directory }))
+}
+
+/// A volume that has its directory stays on its node.
+fn place(
+    cluster: &Cluster,
+    repository: &Repository,
+    targets: &[Target<'_>],
+    pods: &[Pod],
+    flags: &Flags,
+) -> Result<BTreeMap<String, Node>> {
+    let lost: Vec<_> = targets
+        .iter()
+        .filter(|target| !target.has_directory)
+        .map(|target| (target.volume, target.saved))
+        .collect();
+    let (mut places, nodes) =
+        (upload::place(cluster, repository, &lost, pods, flags.to.as_deref())?, cluster.nodes()?);
+    for Target { volume, saved, .. } in targets.iter().filter(|target| target.has_directory) {
+        let (label, own) = (volume.label(), &volume.node);
+        ensure!(
+            flags.to.as_ref().is_none_or(|to| to == own),
+            "--to: {label} is on {own}; restore it there, and then move it"
+        );
+        if let Some(pod) = pods.iter().find(|pod| volume.is_used_by(pod) && node_name(pod).is_some()) {
+            bail!(
+                "pod {} uses {label}: scale its workload to 0 or delete the pod, and wait until it is gone",
+                pod.name_any()
+            );
+        }
+        let available =
+            wait(cluster::state(&cluster.node(own), &volume.name, None))?.available_bytes.unwrap_or(u64::MAX);
+        let needed = saved.map_or(Ok(0), |saved| {
+            repository.disk_bytes(saved, repository.disk_bytes(saved, false)? > available)
+        })?;
+        ensure!(
+            needed <= available,
+            "{label} needs {} beside its current files, and {own} has {} free",
+            size(needed),
+            size(available)
+        );
+        places.insert(
+            volume.name.clone(),
+            nodes.iter().find(|node| node.name_any() == *own).context("its Node is gone")?.clone(),
+        );
+    }
+    Ok(places)
+}
+
+/// Returns where the previous files are.
+fn put_back(
+    cluster: &Cluster,
+    repository: &Repository,
+    backup: &Backup,
+    target: &Target<'_>,
+    node: &Node,
+) -> Result<Option<String>> {
+    let (name, mut with) = (&target.volume.name, None);
+    if let Some(saved) = target.saved {
+        let staged =
+            with.insert(format!("restored-{:.32x}", Sha256::digest(format!("{name} {}", saved.digest()))));
+        upload::upload(cluster, repository, saved, target.volume, (node, staged))?;
+    }
+    let aside = wait(cluster.node(&node.name_any()).replace(name, &ReplaceOptions { with }))?;
+    let volumes = Api::<PersistentVolume>::all(cluster.api.clone());
+    loop {
+        let mut volume = wait(volumes.get(name))?;
+        upload::assign(&mut volume, &upload::root_of(node)?, target.saved.is_some(), Some(backup.time));
+        match wait(volumes.replace(name, &PostParams::default(), &volume)) {
+            Err(error) if is_conflict(&error) => {}
+            replaced => return replaced.map(|_| aside).context("failed to update its PersistentVolume"),
+        }
+    }
+}
+
+/// Deletes a pod that waits for the volume on its old node, so that its controller creates one on the new.
+fn release(cluster: &Cluster, pod: &Pod) -> Result<()> {
+    if !pod.owner_references().iter().any(|owner| owner.controller == Some(true)) {
+        eprintln!(
+            "warning: pod {} waits on the old node, and has no controller: create it again",
+            pod.name_any()
+        );
+        return Ok(());
+    }
+    let pods = Api::<Pod>::namespaced(cluster.api.clone(), &pod.namespace().unwrap_or_default());
+    let preconditions = Some(kube::api::Preconditions { uid: pod.uid(), resource_version: None });
+    match wait(pods.delete(&pod.name_any(), &DeleteParams { preconditions, ..DeleteParams::default() })) {
+        Err(error) if !has_code(&error, 404) && !is_conflict(&error) => Err(error.into()),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,192 @@
+//! What a restore leaves for the server's next start, since the objects can be changed only through the API server: the
+//! volumes get this node, and the nodes that are gone are removed with their pods.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fs, io};
+
+use anyhow::{Context, Result, ensure};
+use futures::future::BoxFuture;
+use isopod_backoff::Exponential;
+use isopod_cli::output::format_error;
+use isopod_client::Api;
+use isopod_client::api_error::has_code;
+use isopod_rules::local_volumes::LOCAL_VOLUME_DIR;
+use isopod_rules::local_volumes::VolumeRoot;
+use isopod_rules::pod::is_terminal;
+use jiff::Timestamp;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
+use kube::ResourceExt;
+use kube::api::{DeleteParams, ListParams, PostParams};
+use serde::{Deserialize, Serialize};
+
+use super::upload;
+use crate::sanitize;
+
+/// The record in the data directory while the restore runs.
+const UNFINISHED: &str = "backup-restore-unfinished.json";
+/// The same from then until the server has acted on it.
+const FINISHED: &str = "backup-restored.json";
+const RETRY: Exponential = Exponential::new(Duration::from_millis(100), Duration::from_secs(60));
+/// The node needs a moment to register, which is no reason for a warning.
+const QUIET_TRIES: u32 = 8;
+
+/// A restore of a whole cluster.
+#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Restored {
+    pub(super) backup: String,
+    /// When that began.
+    #[serde(default)]
+    pub(super) time: Option<Timestamp>,
+    /// The PersistentVolumes whose directories it has put here.
+    pub(super) volumes: Vec<String>,
+    /// Those that had none yet.
+    pub(super) unused_volumes: Vec<String>,
+    /// The Nodes that are gone, unless the server has one of these names.
+    pub(super) departed: Vec<String>,
+    /// Their pods that have no controller, and are still to be created again.
+    pub(super) pods: Vec<Pod>,
+}
+
+/// Reads a JSON file of the data directory, unless it is missing.
+pub(super) fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => Ok(read
+            .map_err(anyhow::Error::from)
+            .and_then(|text| Ok(serde_json::from_slice(&text)?))
+            .with_context(|| format!("failed to read {}", path.display()))?),
+    }
+}
+
+impl Restored {
+    pub(super) fn unfinished(data_dir: &Path) -> Result<Option<Self>> {
+        read(&data_dir.join(UNFINISHED))
+    }
+
+    pub(super) fn begin(&self, data_dir: &Path) -> Result<()> {
+        Ok(isopod_pki::write_private(&data_dir.join(UNFINISHED), &serde_json::to_vec_pretty(self)?)?)
+    }
+
+    pub(super) fn finish(data_dir: &Path) -> io::Result<()> {
+        fs::rename(data_dir.join(UNFINISHED), data_dir.join(FINISHED))?;
+        fs::File::open(data_dir)?.sync_all()
+    }
+
+    /// Each step is struck from the record once it is done, since a repetition would undo what users have done since.
+    async fn apply(mut self, api: &kube::Client, node: &str, data_dir: &Path) -> Result<()> {
+        let path = data_dir.join(FINISHED);
+        let save = |left: &Self| -> Result<()> {
+            Ok(isopod_pki::write_private(&path, &serde_json::to_vec_pretty(left)?)?)
+        };
+        let nodes = Api::<Node>::all(api.clone());
+        if !self.volumes.is_empty() || !self.unused_volumes.is_empty() {
+            let root = upload::root_of(&nodes.get(node).await?)?;
+            // The Node may still be as the old machine had it.
+            let root =
+                VolumeRoot { directory: data_dir.join(LOCAL_VOLUME_DIR).display().to_string(), ..root };
+            self.assign_volumes(api, &root).await?;
+        }
+        (self.volumes, self.unused_volumes) = Default::default();
+        self.departed.retain(|name| name != node);
+        save(&self)?;
+        while let Some(name) = self.departed.last().cloned() {
+            // First, so that the scheduler places nothing more there.
+            unless_gone(nodes.delete(&name, &DeleteParams::default()).await)?;
+            let there = ListParams::default().fields(&format!("spec.nodeName={name}"));
+            let pods = Api::<Pod>::all(api.clone()).list(&there).await?.items;
+            for pod in pods.iter().filter(|pod| is_bare(pod)) {
+                self.pods.push(sanitize::unscheduled(pod)?);
+            }
+            self.departed.pop();
+            save(&self)?;
+            for pod in &pods {
+                // The pod garbage collector deletes what is left, a minute later.
+                let _ = pods_beside(api, pod)
+                    .delete(&pod.name_any(), &DeleteParams::default().grace_period(0))
+                    .await;
+            }
+        }
+        let mut failure = None;
+        for pod in std::mem::take(&mut self.pods) {
+            if let Err(error) = create_again(api, &pod).await {
+                failure = Some(error.context(format!("failed to create pod {} again", pod.name_any())));
+                self.pods.push(pod);
+            }
+        }
+        match failure {
+            Some(error) => save(&self).and(Err(error)),
+            None => Ok(fs::remove_file(&path)?),
+        }
+    }
+
+    async fn assign_volumes(&self, api: &kube::Client, root: &VolumeRoot) -> Result<()> {
+        let volumes = Api::<PersistentVolume>::all(api.clone());
+        for name in self.volumes.iter().chain(&self.unused_volumes) {
+            let Some(mut volume) = volumes.get_opt(name).await? else { continue };
+            upload::assign(&mut volume, root, self.volumes.contains(name), self.time);
+            unless_gone(volumes.replace(name, &PostParams::default(), &volume).await)?;
+        }
+        Ok(())
+    }
+}
+
+fn unless_gone<T>(result: Result<T, kube::Error>) -> Result<(), kube::Error> {
+    result.map(drop).or_else(|error| if has_code(&error, 404) { Ok(()) } else { Err(error) })
+}
+
+/// Whether a pod should run, and has no controller that would create it again.
+fn is_bare(pod: &Pod) -> bool {
+    let has_controller = pod.owner_references().iter().any(|owner| owner.controller == Some(true));
+    !has_controller && !is_terminal(pod) && pod.metadata.deletion_timestamp.is_none()
+}
+
+fn pods_beside(api: &kube::Client, pod: &Pod) -> Api<Pod> {
+    Api::namespaced(api.clone(), &pod.namespace().unwrap_or_default())
+}
+
+/// Succeeds too if someone else has created it, or has deleted its namespace.
+async fn create_again(api: &kube::Client, pod: &Pod) -> Result<()> {
+    let pods = pods_beside(api, pod);
+    let Some(found) = pods.get_opt(&pod.name_any()).await? else {
+        return Ok(unless_gone(pods.create(&PostParams::default(), pod).await)?);
+    };
+    let has_node = match found.spec.as_ref().and_then(|spec| spec.node_name.as_ref()) {
+        Some(node) => Api::<Node>::all(api.clone()).get_opt(node).await?.is_some(),
+        None => true,
+    };
+    ensure!(has_node && found.metadata.deletion_timestamp.is_none(), "the old one is still there");
+    Ok(())
+}
+
+/// Keeps a server from starting with some of its volumes.
+pub fn refuse_unfinished(data_dir: &Path) -> Result<()> {
+    let path = data_dir.join(UNFINISHED);
+    ensure!(
+        !path.exists(),
+        "restoring a backup was interrupted: run the restore again, or give it up by removing {}",
+        path.display()
+    );
+    Ok(())
+}
+
+/// Finishes a restore, if there was one. `node` is the server's.
+pub fn run(api: kube::Client, node: String, data_dir: PathBuf) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        for tries in 0.. {
+            let applied = match read::<Restored>(&data_dir.join(FINISHED)) {
+                Ok(None) => return,
+                Ok(Some(restored)) => restored.apply(&api, &node, &data_dir).await,
+                Err(error) => Err(error),
+            };
+            let Err(error) = applied else {
+                return tracing::info!("finished the restore of a backup");
+            };
+            if tries >= QUIET_TRIES {
+                tracing::warn!(error = format_error(&error), "failed to finish the restore of a backup");
+            }
+            tokio::time::sleep(RETRY.delay(tries)).await;
+        }
+    })
+}

@@ -1,0 +1,102 @@
+//! Records backups and the health of their repository in the cluster, for `isopod status`, `isopod volume list`, metrics
+//! and the console.
+
+use std::path::Path;
+
+use anyhow::{Context, Result};
+use isopod_api::keys::{BACKUP_ERROR, LAST_BACKUP};
+use isopod_backup_repository::Backup;
+use isopod_cli::output::format_error;
+use isopod_cli::wait::in_time;
+use isopod_client::Api;
+use isopod_client::api_error::has_code;
+use isopod_installation::admin::admin_client;
+use isopod_installation::process::Process;
+use isopod_local_volume::backups::{CONFIG_MAP, NAMESPACE, Record, RepositoryHealth, Run};
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume};
+use kube::api::{Patch, PatchParams, PostParams};
+use serde_json::json;
+
+use super::contents::Entry;
+use super::location::Location;
+use crate::wait;
+
+/// Other servers may write at the same time.
+pub(super) const TRIES: usize = 5;
+
+pub(super) async fn read(api: &kube::Client) -> Result<Record> {
+    let map = Api::<ConfigMap>::namespaced(api.clone(), NAMESPACE).get_opt(CONFIG_MAP).await;
+    Ok(map.context("failed to get the record of backups")?.as_ref().map(Record::of).unwrap_or_default())
+}
+
+/// Changes the record, and returns it.
+pub(super) async fn update(api: &kube::Client, change: &(dyn Fn(&mut Record) + Sync)) -> Result<Record> {
+    let (maps, mut tries) = (Api::<ConfigMap>::namespaced(api.clone(), NAMESPACE), 0);
+    loop {
+        let mut map = maps.get_opt(CONFIG_MAP).await?.unwrap_or_default();
+        let mut record = Record::of(&map);
+        change(&mut record);
+        if record == Record::of(&map) {
+            return Ok(record);
+        }
+        record.clone().store(&mut map);
+        let written = match map.metadata.resource_version {
+            Some(_) => maps.replace(CONFIG_MAP, &PostParams::default(), &map).await,
+            None => maps.create(&PostParams::default(), &map).await,
+        };
+        tries += 1;
+        match written {
+            Err(error) if has_code(&error, 409) && tries < TRIES => {}
+            written => return Ok(written.map(|_| record)?),
+        }
+    }
+}
+
+/// Notes in each volume whether a backup has it.
+pub(super) async fn mark_volumes(api: &kube::Client, run: &Run, entries: &[Entry]) -> Result<()> {
+    for entry in entries {
+        let annotations = match &entry.error {
+            None if entry.is_unused => json!({BACKUP_ERROR: null}),
+            None => json!({LAST_BACKUP: format!("{:.0}", run.time), BACKUP_ERROR: null}),
+            Some(why) => json!({BACKUP_ERROR: why}),
+        };
+        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+        match Api::<PersistentVolume>::all(api.clone())
+            .patch(&entry.name, &PatchParams::default(), &patch)
+            .await
+        {
+            Err(error) if !has_code(&error, 404) => return Err(error.into()),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Notes that the newest backups in a repository are gone, if no later one has replaced them. Returns a message then.
+pub(super) fn note_vanished(record: &mut Record, repository: &str, backups: &[Backup]) -> Option<String> {
+    let is_gone = |run: &Run| {
+        !backups.iter().any(|backup| backup.time >= run.time && backup.scope.namespace == run.namespace)
+    };
+    let runs = record.runs.iter_mut().filter(|run| run.repository == repository && run.error.is_none());
+    // All at once, or each check would report the next older one.
+    let note =
+        |run: &mut Run| run.error.insert(format!("backup {} is gone from the repository", run.name)).clone();
+    Vec::from_iter(runs.take_while(|run| is_gone(run)).map(note)).into_iter().next()
+}
+
+/// Records what a command has found out about a repository, if a server runs here.
+pub(super) fn health(data_dir: &Path, location: &Location, change: &(dyn Fn(&mut RepositoryHealth) + Sync)) {
+    if_running(data_dir, &|record| {
+        change(record.repositories.entry(location.place.to_string()).or_default())
+    });
+}
+
+/// Changes the record, if a server runs here.
+pub(super) fn if_running(data_dir: &Path, change: &(dyn Fn(&mut Record) + Sync)) {
+    if Process::running_server(data_dir).is_err() {
+        return;
+    }
+    if let Err(error) = wait(in_time(async { update(&admin_client(data_dir).await?, change).await })) {
+        eprintln!("warning: failed to record the result in the cluster: {}", format_error(&error));
+    }
+}

@@ -1,0 +1,340 @@
+//! The volumes of the built-in provisioner in a running cluster, with their nodes and pods.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow};
+use isopod_api::quantity::Quantity;
+use isopod_backup_repository::TreePath;
+use isopod_client::Api;
+use isopod_installation::admin::admin_client;
+use isopod_local_volume::Client;
+use isopod_local_volume::messages::{State, StateOptions};
+use isopod_rules::local_volumes::{VolumeRoot, hostname, is_built_in, node_of};
+use isopod_rules::node::{is_fake, is_ready};
+use isopod_rules::pod::is_terminal;
+use isopod_rules::volumes::claim_name;
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, Pod};
+use kube::ResourceExt;
+use kube::api::{ListParams, PostParams};
+
+use crate::{objects, wait, workloads};
+
+/// In the place of a namespace, for a volume that has no claim. No namespace can have this name.
+const RELEASED: &str = "_released";
+/// How long a node may take to say whether it has a volume.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(20);
+/// A command says what it waits for after this time.
+const QUIET_TIME: Duration = Duration::from_secs(3);
+/// How often a node is asked that during a long request.
+const LIVENESS_PERIOD: Duration = Duration::from_secs(15);
+
+pub(crate) struct Cluster {
+    pub(crate) api: kube::Client,
+}
+
+pub(crate) struct Volume {
+    pub(crate) object: PersistentVolume,
+    pub(crate) name: String,
+    /// The namespace and the name of its claim.
+    pub(crate) claim: Option<(String, String)>,
+    /// The name of its Node, or the hostname in its affinity if that is deleted.
+    pub(crate) node: String,
+    pub(crate) has_node: bool,
+}
+
+impl Volume {
+    pub(crate) fn place(&self) -> TreePath {
+        let (namespace, claim) =
+            self.claim.clone().unwrap_or_else(|| (RELEASED.to_owned(), self.name.clone()));
+        TreePath::Volume { namespace, claim }
+    }
+
+    /// Names it in messages.
+    pub(crate) fn label(&self) -> String {
+        self.claim
+            .as_ref()
+            .map_or_else(|| self.name.clone(), |(namespace, name)| format!("{namespace}/{name}"))
+    }
+
+    pub(crate) fn is_used_by(&self, pod: &Pod) -> bool {
+        let Some((namespace, claim)) = &self.claim else { return false };
+        let (name, mut volumes) =
+            (pod.name_any(), pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()));
+        pod.metadata.namespace.as_ref() == Some(namespace)
+            && !is_terminal(pod)
+            && volumes.any(|volume| claim_name(&name, volume).as_ref() == Some(claim))
+    }
+}
+
+/// Whether a node can take volumes now.
+pub(crate) fn takes_volumes(node: &Node) -> bool {
+    let is_cordoned = node.spec.as_ref().is_some_and(|spec| spec.unschedulable == Some(true));
+    is_ready(node) && !is_cordoned && !is_fake(node) && VolumeRoot::of(node).is_some()
+}
+
+impl Cluster {
+    pub(crate) fn connect(data_dir: &Path) -> Result<Self> {
+        Ok(Self { api: wait(admin_client(data_dir))? })
+    }
+
+    /// Tells the clusters that share a repository apart. A restore keeps it.
+    pub(crate) fn id(&self) -> Result<String> {
+        let namespaces = Api::<Namespace>::all(self.api.clone());
+        let namespace = wait(async {
+            let mut request = std::pin::pin!(namespaces.get("kube-system"));
+            if let Ok(found) = tokio::time::timeout(QUIET_TIME, &mut request).await {
+                return found;
+            }
+            eprintln!("waiting for the API server; `isopod status` shows whether its store has a quorum");
+            request.await
+        });
+        Ok(namespace.context("failed to reach the cluster")?.uid().unwrap_or_default())
+    }
+
+    /// The objects of a kind in all namespaces.
+    pub(crate) fn all<K>(&self) -> Result<Vec<K>>
+    where
+        K: kube::Resource<DynamicType = ()> + Clone + serde::de::DeserializeOwned + std::fmt::Debug,
+    {
+        let all = wait(Api::<K>::all(self.api.clone()).list(&ListParams::default()));
+        Ok(all.with_context(|| format!("failed to list the {}", K::plural(&())))?.items)
+    }
+
+    pub(crate) fn node(&self, name: &str) -> Client {
+        Client::new(&self.api, name)
+    }
+
+    /// Sorted by name.
+    pub(crate) fn nodes(&self) -> Result<Vec<Node>> {
+        self.all()
+    }
+
+    /// The volumes whose data is still wanted, sorted by claim.
+    pub(crate) fn volumes(&self, nodes: &[Node], namespace: Option<&str>) -> Result<Vec<Volume>> {
+        let mut volumes = Vec::new();
+        for object in self.all::<PersistentVolume>()?.into_iter().filter(is_built_in) {
+            let (spec, node) = (object.spec.clone().unwrap_or_default(), node_of(&object, nodes));
+            let is_released =
+                object.status.as_ref().and_then(|status| status.phase.as_deref()) == Some("Released");
+            let claim = spec.claim_ref.filter(|claim| !is_released && claim.uid.is_some());
+            let claim = claim.and_then(|claim| claim.namespace.zip(claim.name));
+            let is_reclaimed =
+                is_released && spec.persistent_volume_reclaim_policy.as_deref() == Some("Delete");
+            let is_selected =
+                namespace.is_none() || claim.as_ref().map(|claim| claim.0.as_str()) == namespace;
+            if is_selected && !is_reclaimed && !node.is_some_and(is_fake) {
+                let name =
+                    node.map_or_else(|| hostname(&object).unwrap_or_default().to_owned(), Node::name_any);
+                volumes.push(Volume {
+                    name: object.name_any(),
+                    claim,
+                    node: name,
+                    has_node: node.is_some(),
+                    object,
+                });
+            }
+        }
+        // The volume of a claim that was just replaced is not Released yet.
+        volumes.sort_by_key(|volume| {
+            (volume.claim.clone(), std::cmp::Reverse(volume.object.creation_timestamp()))
+        });
+        for later in (1..volumes.len()).rev() {
+            if volumes[later].claim == volumes[later - 1].claim {
+                volumes[later].claim = None;
+            }
+        }
+        Ok(volumes)
+    }
+
+    /// The pods that use any of the volumes.
+    pub(crate) fn pods<'a>(&self, volumes: impl IntoIterator<Item = &'a Volume>) -> Result<Vec<Pod>> {
+        let mut by_namespace: BTreeMap<&str, Vec<&Volume>> = BTreeMap::new();
+        for volume in volumes {
+            if let Some((namespace, _)) = &volume.claim {
+                by_namespace.entry(namespace).or_default().push(volume);
+            }
+        }
+        let mut pods = Vec::new();
+        for (namespace, volumes) in by_namespace {
+            let all = wait(Api::<Pod>::namespaced(self.api.clone(), namespace).list(&ListParams::default()));
+            let all = all.with_context(|| format!("failed to list the pods of {namespace}"))?;
+            pods.extend(all.into_iter().filter(|pod| volumes.iter().any(|volume| volume.is_used_by(pod))));
+        }
+        Ok(pods)
+    }
+
+    /// Those, and the pods that workloads would create for the volumes, which have no UID.
+    pub(crate) fn present_and_future_pods<'a>(
+        &self,
+        volumes: impl IntoIterator<Item = &'a Volume>,
+    ) -> Result<Vec<Pod>> {
+        let volumes: Vec<&Volume> = volumes.into_iter().collect();
+        let (mut pods, mut claims) =
+            (self.pods(volumes.iter().copied())?, BTreeMap::<&str, Vec<&str>>::new());
+        for (namespace, claim) in volumes.iter().filter_map(|volume| volume.claim.as_ref()) {
+            claims.entry(namespace).or_default().push(claim);
+        }
+        for (namespace, claims) in claims {
+            for (version, resource, _) in workloads::KINDS {
+                objects::list(
+                    &self.api,
+                    &format!("{}?", objects::collection(version, Some(namespace), resource)),
+                    (version, resource),
+                    &mut |object| {
+                        let future = workloads::future_pods(resource, &object, &claims).into_iter();
+                        pods.extend(future.filter(|pod| volumes.iter().any(|volume| volume.is_used_by(pod))));
+                        Ok(())
+                    },
+                )?;
+            }
+        }
+        Ok(pods)
+    }
+
+    /// Gives a future pod what admission would add, such as default requests. Otherwise returns admission's refusal, if the
+    /// end of the pod that it replaces would not remove the cause.
+    pub(crate) fn admit(&self, pod: &mut Pod) -> Option<String> {
+        let mut probe = pod.clone();
+        probe.metadata.generate_name = probe.metadata.name.take();
+        let pods = Api::<Pod>::namespaced(self.api.clone(), &pod.namespace().unwrap_or_default());
+        match wait(pods.create(&PostParams { dry_run: true, ..PostParams::default() }, &probe)) {
+            Ok(admitted) => pod.spec = admitted.spec,
+            Err(kube::Error::Api(status))
+                if matches!(status.code, 400 | 403 | 422) && !fits_as_replacement(&status.message) =>
+            {
+                return Some(status.message.clone());
+            }
+            Err(_) => {}
+        }
+        None
+    }
+}
+
+/// Whether a refusal is that of a quota which the present pods do not exceed.
+fn fits_as_replacement(refusal: &str) -> bool {
+    let amounts = |list: &str| -> Vec<Option<Quantity>> {
+        list.split(',').map(|entry| entry.split_once('=')?.1.parse().ok()).collect()
+    };
+    let lists = refusal.split_once(", used: ").and_then(|(_, rest)| rest.split_once(", limited: "));
+    lists.is_some_and(|(used, limited)| {
+        amounts(used).iter().zip(&amounts(limited)).all(|(used, limit)| used <= limit)
+    })
+}
+
+/// Splits volumes into the smallest groups of one node such that no pod uses two of them.
+pub(crate) fn groups<'a>(
+    volumes: impl IntoIterator<Item = &'a Volume>,
+    pods: &[Pod],
+) -> Vec<Vec<&'a Volume>> {
+    split(volumes, pods, |_, _| false)
+}
+
+/// The same, and no pod must run beside a pod of another group.
+pub(crate) fn placement_groups<'a>(
+    volumes: impl IntoIterator<Item = &'a Volume>,
+    pods: &[Pod],
+) -> Vec<Vec<&'a Volume>> {
+    split(volumes, pods, |one, other| {
+        workloads::needs_beside(one, other) || workloads::needs_beside(other, one)
+    })
+}
+
+fn split<'a>(
+    volumes: impl IntoIterator<Item = &'a Volume>,
+    pods: &[Pod],
+    are_tied: fn(&Pod, &Pod) -> bool,
+) -> Vec<Vec<&'a Volume>> {
+    let mut groups: Vec<Vec<&Volume>> = Vec::new();
+    for volume in volumes {
+        let mut users: Vec<&Pod> = pods.iter().filter(|pod| volume.is_used_by(pod)).collect();
+        let tied: Vec<&Pod> =
+            pods.iter().filter(|pod| users.iter().any(|user| are_tied(user, pod))).collect();
+        users.extend(tied);
+        let is_related =
+            |other: &&Volume| other.node == volume.node && users.iter().any(|pod| other.is_used_by(pod));
+        let mut group: Vec<&Volume> =
+            groups.extract_if(.., |group| group.iter().any(is_related)).flatten().collect();
+        group.push(volume);
+        groups.push(group);
+    }
+    groups
+}
+
+/// Asks a node about a volume, without measuring it.
+pub(crate) async fn state(node: &Client, volume: &str, transfer: Option<String>) -> Result<State> {
+    let options = StateOptions { measures: false, transfer };
+    let answer = tokio::time::timeout(RESPONSE_TIME_MAX, node.state(volume, &options)).await;
+    Ok(answer.map_err(|_| anyhow!("node {}: it does not respond", node.node()))??)
+}
+
+/// Waits for a long request, unless the node stops responding to short ones. One that hangs keeps its connections open.
+pub(crate) async fn while_alive<T>(
+    node: &Client,
+    volume: &str,
+    request: impl Future<Output = Result<T, isopod_local_volume::Error>>,
+) -> Result<T> {
+    let silence = async {
+        loop {
+            tokio::time::sleep(LIVENESS_PERIOD).await;
+            if let Err(error) = state(node, volume, None).await {
+                return error;
+            }
+        }
+    };
+    tokio::select! {
+        done = request => Ok(done?),
+        error = silence => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn volumes_are_grouped_through_the_pods_that_they_share() {
+        let volume = |name: &str| Volume {
+            object: PersistentVolume::default(),
+            name: name.to_owned(),
+            claim: Some(("shop".to_owned(), name.to_owned())),
+            node: "node".to_owned(),
+            has_node: true,
+        };
+        let pod = |namespace: &str, phase: &str, claims: [&str; 2]| -> Pod {
+            let volumes: Value = claims
+                .iter()
+                .map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}}))
+                .collect();
+            let pod = json!({"metadata": {"namespace": namespace}, "spec": {"containers": [], "volumes": volumes},
+                "status": {"phase": phase}});
+            isopod_api::object::typed(&pod).unwrap()
+        };
+        let volumes = ["a", "b", "c", "d"].map(volume);
+        let pods = [
+            pod("shop", "Running", ["a", "c"]),
+            pod("shop", "Pending", ["b", "c"]),
+            pod("shop", "Succeeded", ["a", "d"]),
+            pod("other", "Running", ["a", "d"]),
+        ];
+        let names =
+            |group: &Vec<&Volume>| group.iter().map(|volume| volume.name.as_str()).collect::<String>();
+        assert_eq!(groups(&volumes, &pods).iter().map(names).collect::<Vec<_>>(), ["abc", "d"]);
+    }
+
+    #[test]
+    fn a_full_quota_admits_a_replacement_and_an_exceeded_one_does_not() {
+        let refusal = |used| {
+            format!(
+                "exceeded quota: q, requested: cpu=1,pods=1, used: cpu={used},pods=2, limited: cpu=2,pods=2"
+            )
+        };
+        assert!(
+            super::fits_as_replacement(&refusal("2000m")) && !super::fits_as_replacement(&refusal("2500m"))
+        );
+        assert!(!super::fits_as_replacement("failed quota: q: must specify requests.cpu for: main"));
+    }
+}
