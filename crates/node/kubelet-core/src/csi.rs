@@ -118,7 +118,7 @@ pub struct Growth {
     pub to_bytes: i64,
     /// The PVC is waiting for node expansion, so its status is updated. For a shared volume, another node may have done
     /// that.
-    pub told: bool,
+    pub is_requested: bool,
 }
 
 /// The capacity in the PVC's status.
@@ -170,14 +170,14 @@ pub fn growth(claim: &PersistentVolumeClaim, volume: &PersistentVolume, here: i6
     let modes = claim.spec.as_ref().and_then(|s| s.access_modes.as_deref()).unwrap_or_default();
     let on_every_node = modes.iter().any(|mode| mode == "ReadWriteMany")
         && claim.metadata.annotations.as_ref().is_none_or(|a| !a.contains_key(NODE_EXPANSION_NOT_REQUIRED));
-    let told = match statuses.and_then(|s| s.get(STORAGE)).map_or("", String::as_str) {
+    let is_requested = match statuses.and_then(|s| s.get(STORAGE)).map_or("", String::as_str) {
         "NodeResizePending" | "NodeResizeInProgress" if is_larger => true,
         // Older resizers do not record the resize status.
         "" if is_larger && allocated(claim).is_none() => true,
         "" if on_every_node && to_bytes > here && known >= to_bytes => false,
         _ => return None,
     };
-    Some(Growth { to_bytes, told })
+    Some(Growth { to_bytes, is_requested })
 }
 
 #[cfg(test)]
@@ -223,7 +223,7 @@ mod tests {
                 "status": {"capacity": {"storage": known},
                 "allocatedResources": {"storage": size}, "allocatedResourceStatuses": statuses}}));
             let volume = typed(&json!({"metadata": {"name": "v"}, "spec": {"capacity": {"storage": size}}}));
-            growth(&claim.unwrap(), &volume.unwrap(), here).map(|g| (g.to_bytes, g.told))
+            growth(&claim.unwrap(), &volume.unwrap(), here).map(|g| (g.to_bytes, g.is_requested))
         };
         let gi = 1 << 30;
         assert_eq!(check("1Gi", "NodeResizePending", "2Gi", gi), Some((2 * gi, true)));
@@ -234,7 +234,7 @@ mod tests {
         let old = json!({"metadata": {"name": "c"}, "status": {"capacity": {"storage": "1Gi"}}});
         let volume = json!({"metadata": {"name": "v"}, "spec": {"capacity": {"storage": "2Gi"}}});
         let grown = growth(&typed(&old).unwrap(), &typed(&volume).unwrap(), gi);
-        assert_eq!(grown, Some(Growth { to_bytes: 2 * gi, told: true }), "the resizer is an old one");
+        assert_eq!(grown, Some(Growth { to_bytes: 2 * gi, is_requested: true }), "the resizer is an old one");
         // Another node has already updated the PVC.
         assert_eq!(check("2Gi", "", "2Gi", gi), Some((2 * gi, false)));
         assert_eq!(check("2Gi", "", "2Gi", 2 * gi), None);

@@ -24,6 +24,7 @@ pub mod faults;
 pub mod hash;
 pub mod hosts;
 pub mod huge_pages;
+pub mod lifecycle;
 pub mod memory;
 pub mod memory_qos;
 pub mod numa;
@@ -52,6 +53,7 @@ pub mod volumes;
 
 pub use backoff::BackOff;
 pub use faults::{ImageFailure, ImageFault, LaunchError, LaunchFault};
+pub use lifecycle::{Lifecycle, Progress};
 pub use memory::{ContainerMemory, Ending, Image, ImageFacts, Memory, Op, ProbeResults};
 pub use observed::{Container, ContainerState, Observed, Sandbox};
 pub use plan::{Action, Input, Notice, Plan, plan};

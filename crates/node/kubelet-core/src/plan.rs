@@ -16,6 +16,7 @@ use isopod_rules::pod::is_terminal;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 
+use crate::lifecycle::Progress;
 use crate::memory::{Ending, ImageFacts, Memory, Op};
 use crate::observed::{Container, ContainerState, Observed, Sandbox};
 use crate::spec::{self, Role};
@@ -134,14 +135,8 @@ pub struct Plan {
     pub waiting: BTreeMap<String, (String, String)>,
     /// All containers are being removed for `RestartAllContainers`.
     pub restarting_all: bool,
-    /// The pod is terminating or terminal: no container starts again.
-    pub over: bool,
-    /// `over`, and none of its containers runs.
-    pub stopped: bool,
-    /// `over`, and its volumes and cgroup are released.
-    pub released: bool,
-    /// Nothing is left of the pod in the runtime.
-    pub purged: bool,
+    /// How far the pod's termination has come.
+    pub progress: Progress,
 }
 
 /// Plans the next steps, and records them in `memory` as in progress.
@@ -150,7 +145,7 @@ pub fn plan(input: &Input<'_>, memory: &mut Memory) -> Plan {
     let mut planner = Planner { input: *input, memory, out: Plan::default() };
     planner.check_deadline();
     if planner.over() {
-        planner.out.over = true;
+        planner.out.progress = Progress::Terminating;
         terminate::plan(&mut planner);
     } else if restart_all::plan(&mut planner) {
         planner.out.restarting_all = true;
@@ -225,7 +220,7 @@ impl Planner<'_, '_> {
     /// evicted, or has finished and its disk space is needed. The status keeps what the containers last reported.
     fn remove_dead(&mut self) {
         let observed = self.input.observed;
-        let purge = self.out.released && (self.memory.purge || self.gives_up_storage());
+        let purge = self.out.progress.is_released() && (self.memory.purge || self.gives_up_storage());
         for c in &observed.containers {
             let newer_dead =
                 observed.containers.iter().any(|o| o.name == c.name && o.attempt > c.attempt && o.exited());
@@ -251,8 +246,9 @@ impl Planner<'_, '_> {
                 self.act_once(Op::RemoveSandbox(s.id.clone()), Action::RemoveSandbox { id: s.id.clone() });
             }
         }
-        self.out.purged =
-            purge && self.memory.purge && observed.sandboxes.is_empty() && observed.containers.is_empty();
+        if purge && self.memory.purge && observed.sandboxes.is_empty() && observed.containers.is_empty() {
+            self.out.progress = Progress::Purged;
+        }
     }
 
     /// Whether the writable layers and logs go before the pod is deleted. A pod that merely completed needs its

@@ -73,9 +73,10 @@ pub fn wanted(pod: &Pod) -> Allocation {
 pub fn recalled(pod: &Pod, status: &PodStatus) -> Option<ResourceRequirements> {
     let mut level = spec::of(pod).resources.clone()?;
     let overhead = resources::amounts(spec::of(pod).overhead.as_ref());
-    let take = |list: &mut Option<BTreeMap<String, Quantity>>, told: Option<&BTreeMap<String, Quantity>>| {
+    let take = |list: &mut Option<BTreeMap<String, Quantity>>,
+                reported: Option<&BTreeMap<String, Quantity>>| {
         for (name, quantity) in list.iter_mut().flatten() {
-            let Some(had) = told.and_then(|told| told.get(name)) else { continue };
+            let Some(had) = reported.and_then(|reported| reported.get(name)) else { continue };
             let had = resources::amount(name, had) - overhead.get(name).copied().unwrap_or(0);
             if had != resources::amount(name, quantity) {
                 *quantity = Quantity(reserve::text(name, had));
@@ -89,7 +90,7 @@ pub fn recalled(pod: &Pod, status: &PodStatus) -> Option<ResourceRequirements> {
 
 /// The pod-level resources to report in the status: the allocated amounts of the requested resources.
 #[must_use]
-pub fn told(pod: &Pod) -> ResourceRequirements {
+pub fn for_status(pod: &Pod) -> ResourceRequirements {
     let level = spec::of(pod).resources.clone().unwrap_or_default();
     let quantities = |amounts: Amounts, written: Option<BTreeMap<String, Quantity>>| {
         let one = |(name, amount): (String, i64)| {
@@ -327,7 +328,7 @@ mod tests {
         assert_eq!(shrinks_to(&new, &old), Some(64 << 20));
         assert_eq!(from.of("d"), to.of("d"));
         assert_eq!(wanted(&with(&b, &from)), from);
-        let status = told(&a);
+        let status = for_status(&a);
         assert_eq!(
             json!(status),
             json!({"requests": {"cpu": "1100m"}, "limits": {"cpu": "1100m", "memory": "64Mi"}})
@@ -349,7 +350,7 @@ mod tests {
     fn pod_level_quantities_are_reported_as_written() {
         let pod =
             isopod_api::yaml::from_slice(b"spec: {resources: {requests: {memory: 10m}}, containers: []}");
-        assert_eq!(json!(told(&pod.unwrap())), json!({"requests": {"memory": "10m"}}));
+        assert_eq!(json!(for_status(&pod.unwrap())), json!({"requests": {"memory": "10m"}}));
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub fn status(
     out.host_ip = host.ips.first().cloned();
     out.host_ips = Some(host.ips.iter().map(|ip| HostIP { ip: ip.clone() }).collect());
     // The cause is reported with the terminal phase. A restarted kubelet forgets it, and the pod may then go on.
-    let ending = memory.ending.as_ref().filter(|ending| plan.stopped || ending.rejected);
+    let ending = memory.ending.as_ref().filter(|ending| plan.progress.has_stopped() || ending.rejected);
     if let Some(ending) = ending {
         out.reason = Some(ending.reason.clone());
         out.message = Some(ending.message.clone());
@@ -74,11 +74,11 @@ pub fn status(
         // Terminal phases are final.
         before
     } else if memory.ending.is_some() {
-        if plan.stopped { "Failed" } else { before }
+        if plan.progress.has_stopped() { "Failed" } else { before }
     } else {
-        let phase = phase::phase(pod, &all, initialized, plan.stopped);
+        let phase = phase::phase(pod, &all, initialized, plan.progress.has_stopped());
         // An exited container may still be restarted, and a sidecar may still run.
-        let early = is_terminal_phase(phase) && !plan.stopped;
+        let early = is_terminal_phase(phase) && !plan.progress.has_stopped();
         if early { before } else { phase }
     };
     let sandbox = sandbox_state(input, memory);
@@ -87,7 +87,7 @@ pub fn status(
     if let Some(message) = ending.and_then(|e| e.disruption.as_deref()) {
         conditions::set(&mut list, pod, "DisruptionTarget", conditions::BY_KUBELET, message, input.now);
     }
-    if plan.stopped {
+    if plan.progress.has_stopped() {
         let initialized = list.iter().chain(old).any(|c| c.type_ == "Initialized" && c.status == "True");
         end_waiting(&mut out, initialized);
     }
@@ -265,7 +265,9 @@ impl View<'_> {
     /// terminated, or the API server would refuse every later status.
     fn is_replaced(&self, role: Role, c: &Spec, exit_code: i32, o: &Container) -> bool {
         let replaced = self.memory.containers.get(&c.name).and_then(|m| m.replace.as_deref());
-        replaced == Some(&o.id) && !self.plan.over && !restart::again(self.input.pod, role, c, exit_code)
+        replaced == Some(&o.id)
+            && !self.plan.progress.is_over()
+            && !restart::again(self.input.pod, role, c, exit_code)
     }
 
     /// Status of a container that the runtime does not know.
@@ -297,14 +299,14 @@ impl View<'_> {
             // ready.
             return ContainerStatus { started: Some(false), ..old.clone() };
         }
-        if state.running.is_some() && self.plan.stopped {
+        if state.running.is_some() && self.plan.progress.has_stopped() {
             out.state = Some(lost(&id));
             out.container_id = Some(id);
             out.image_id = old.image_id.clone();
         } else if state.running.is_some() {
             out.last_state = Some(lost(&id));
             out.restart_count += 1;
-        } else if !self.plan.waiting.contains_key(&c.name) && !self.plan.stopped {
+        } else if !self.plan.waiting.contains_key(&c.name) && !self.plan.progress.has_stopped() {
             out.state = Some(state);
             out.state = out.state.filter(|s| s.waiting.is_some() && old.restart_count > 0);
             out.state.get_or_insert_with(|| self.waiting(c));

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Container;
 
 use crate::memory::Op;
 use crate::plan::{Action, Planner};
-use crate::{observed, spec};
+use crate::{Progress, observed, spec};
 
 /// The minimum time between the stop signal and the kill, even if the grace period is zero.
 pub const MIN_GRACE_SECONDS: i64 = 2;
@@ -24,17 +24,18 @@ pub(crate) fn plan(p: &mut Planner<'_, '_>) {
         p.memory.in_flight.keys().any(|op| {
             matches!(op, Op::Launch(_) | Op::CreateSandbox | Op::Prepare | Op::Pull(_) | Op::Stop(_))
         });
-    p.out.stopped = !starting && observed.alive().next().is_none();
-    if !p.out.stopped {
+    if starting || observed.alive().next().is_some() {
         return;
     }
+    p.out.progress = Progress::Stopped;
     if !p.stop_sandboxes() || p.memory.in_flight.keys().any(|op| matches!(op, Op::StopSandbox(_))) {
         return;
     }
-    if !p.memory.released {
+    if p.memory.released {
+        p.out.progress = Progress::Released;
+    } else {
         p.act_once(Op::Release, Action::Release);
     }
-    p.out.released = p.memory.released;
 }
 
 /// The shorter of a deletion's and the kubelet's grace period, or else the pod's own. As upstream it is at least one

@@ -119,7 +119,7 @@ async fn evict_one(kubelet: &Kubelet, limit: &Threshold, seen: &Observations, di
 /// Whether a pod may be evicted. Static pods are not, as upstream, because nothing would recreate them. A terminating
 /// pod still holds its resources, and eviction shortens its grace period.
 fn is_evictable(p: &PodShared) -> bool {
-    !p.is_static && !p.view().stopped && evict::evictable(&p.pod())
+    !p.is_static && !p.progress().has_stopped() && evict::evictable(&p.pod())
 }
 
 /// Evicts a pod. `pressure` has the event's annotations if the node is the cause; exceeding a limit of the pod's own
@@ -133,7 +133,7 @@ fn end(
     pressure: Option<BTreeMap<String, String>>,
 ) {
     // It may have terminated while disk usage was measured.
-    if p.view().stopped {
+    if p.progress().has_stopped() {
         return;
     }
     let disruption = pressure.is_some().then(|| message.clone());

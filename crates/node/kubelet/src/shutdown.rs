@@ -105,7 +105,7 @@ async fn end_pods(kubelet: &Kubelet, changed: &Notify) {
     state.save(kubelet);
     let periods = &kubelet.config.shutdown.periods;
     let mut groups: Vec<Vec<Arc<PodShared>>> = vec![Vec::new(); periods.len()];
-    for pod in kubelet.pods.list().into_iter().filter(|pod| !pod.view().released) {
+    for pod in kubelet.pods.list().into_iter().filter(|pod| !pod.progress().is_released()) {
         groups[shutdown::period_of(periods, &pod.pod())].push(pod);
     }
     for (period, pods) in periods.iter().zip(groups).filter(|(_, pods)| !pods.is_empty()) {
@@ -121,7 +121,7 @@ async fn end_group(kubelet: &Kubelet, period: Period, pods: &[Arc<PodShared>]) {
     let limit = Duration::from_secs(u64::try_from(period.grace_seconds).unwrap_or(0));
     let until = Instant::now() + limit;
     for pod in pods {
-        if pod.view().over {
+        if pod.progress().is_over() {
             // It ends for a reason of its own, which its status keeps.
             pod.change(|desired| desired.grace_seconds_max = Some(period.grace_seconds));
         } else {

@@ -50,9 +50,9 @@ impl World {
         if let Some(at) = self.last.wake_at {
             let _ = writeln!(out, "wake in {}s", at.duration_since(self.now).as_secs_f64());
         }
-        if self.last.purged {
+        if self.last.progress == isopod_kubelet_core::Progress::Purged {
             let _ = writeln!(out, "purged");
-        } else if self.last.released {
+        } else if self.last.progress.is_released() {
             let _ = writeln!(out, "released");
         }
         out

@@ -82,7 +82,7 @@ impl<'a> ExpansionReport<'a> {
 
     /// Patches the PVC status, unless it was modified concurrently.
     async fn patch(&mut self, status: Value) -> Result<(), Error> {
-        if !self.growth.told {
+        if !self.growth.is_requested {
             return Ok(());
         }
         let metadata = &self.claim.metadata;

@@ -62,7 +62,7 @@ pub(super) async fn grow(
     let answer: Result<NodeExpandVolumeResponse, _> = place.driver.call(NODE_EXPAND_VOLUME, &request).await;
     match answer {
         Ok(_) => report.succeeded().await?,
-        Err(error) if error.code == Code::Unimplemented && !growth.told => {}
+        Err(error) if error.code == Code::Unimplemented && !growth.is_requested => {}
         Err(error) => {
             let (code, is_final) = (error.code, error.is_final());
             let error = Error::Expand(error);

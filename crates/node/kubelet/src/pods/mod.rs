@@ -27,8 +27,8 @@ use std::time::Duration;
 
 use isopod_kubelet_core::probe::Kind;
 use isopod_kubelet_core::stored::StorageUsage;
-use isopod_kubelet_core::{Ending, Observed, spec};
-use isopod_rules::pod::{is_terminal, is_terminal_phase};
+use isopod_kubelet_core::{Ending, Lifecycle, Observed, Progress, spec};
+use isopod_rules::pod::is_terminal;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::{Mutex, RwLock};
@@ -85,21 +85,13 @@ pub(crate) struct View {
     /// Its last computed status.
     pub(crate) status: PodStatus,
     /// The pod with its allocated resources, once they are decided.
-    pub(crate) given: Option<Arc<Pod>>,
-    /// The pod is terminating or terminal: no container starts again.
-    pub(crate) over: bool,
-    /// None of its containers runs, and its resources are free.
-    pub(crate) stopped: bool,
-    /// Its volumes and cgroup have been released too.
-    pub(crate) released: bool,
-    /// The phase that was last reported to the API server.
-    pub(crate) told: Option<String>,
+    pub(crate) allocated: Option<Arc<Pod>>,
+    /// Whether it is admitted, and how far its termination has come.
+    pub(crate) lifecycle: Lifecycle,
+    /// The API server has its terminal phase.
+    pub(crate) is_end_reported: bool,
     /// Its volumes, once they are set up.
     pub(crate) volumes: Arc<MountedVolumes>,
-    /// It passed admission and counts against the node's resources.
-    pub(crate) admitted: bool,
-    /// It was in the first list from the API server, and its admission is still to be decided.
-    pub(crate) queued: bool,
     /// Since when its resize is deferred.
     pub(crate) deferred_since: Option<Timestamp>,
 }
@@ -174,9 +166,13 @@ impl PodShared {
         read(&self.view.read())
     }
 
+    pub(crate) fn progress(&self) -> Progress {
+        self.view.read().lifecycle.progress()
+    }
+
     /// Whether the pod is admitted and has not stopped for good.
     pub(crate) fn holds_resources(&self) -> bool {
-        self.with_view(|view| view.admitted && !(view.over && view.stopped))
+        self.with_view(|view| view.lifecycle.holds_resources())
     }
 
     /// Records that a container has failed to start. Returns true the first time.
@@ -192,14 +188,14 @@ impl PodShared {
 
     /// The pod with its allocated resources.
     fn allocated(&self) -> Arc<Pod> {
-        let given = self.view.read().given.clone();
-        given.unwrap_or_else(|| self.pod())
+        let allocated = self.view.read().allocated.clone();
+        allocated.unwrap_or_else(|| self.pod())
     }
 
     /// Rejects an admitted pod before any of its containers run. Its resources are freed at once, because other pods
     /// may be scheduled here as soon as the failure is reported.
     pub(crate) fn refuse(&self, reason: &str, message: String) {
-        self.view.write().admitted = false;
+        self.view.write().lifecycle.refuse();
         let ending = Ending {
             reason: reason.to_owned(),
             message,
@@ -269,7 +265,7 @@ impl Pods {
                 })
             })
             .collect();
-        found.sort_by_key(|p| p.view().over);
+        found.sort_by_key(|p| p.progress().is_over());
         found.into_iter().next()
     }
 
@@ -280,19 +276,22 @@ impl Pods {
 
     /// Waits up to `limit` until the pods' volumes and cgroups are released. Returns false on timeout.
     pub(crate) async fn wait_released(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
-        self.wait(pods, limit, |view| view.released).await
+        self.wait(pods, limit, |view| view.lifecycle.progress().is_released()).await
     }
 
     /// Waits up to `limit` until the pods are released and their containers removed. Returns false on timeout.
     pub(crate) async fn wait_reclaimed(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
-        self.wait(pods, limit, |view| view.released && view.observed.containers.is_empty()).await
+        self.wait(pods, limit, |view| {
+            view.lifecycle.progress().is_released() && view.observed.containers.is_empty()
+        })
+        .await
     }
 
     /// Removes the containers of finished pods, and waits up to `limit` for that.
     pub(crate) async fn reclaim_finished(&self, limit: Duration) {
         let mut finished = self.list();
         finished.retain(|p| is_terminal(&p.pod()));
-        finished.retain(|p| p.view.read().released);
+        finished.retain(|p| p.progress().is_released());
         for p in &finished {
             p.change(|d| d.reclaim = true);
         }
@@ -301,7 +300,7 @@ impl Pods {
 
     /// Waits up to `limit` until the pods' terminal phases are reported to the API server.
     pub(crate) async fn wait_reported(&self, pods: &[Arc<PodShared>], limit: Duration) -> bool {
-        self.wait(pods, limit, |view| view.told.as_deref().is_some_and(is_terminal_phase)).await
+        self.wait(pods, limit, |view| view.is_end_reported).await
     }
 
     async fn wait(&self, pods: &[Arc<PodShared>], limit: Duration, done: impl Fn(&View) -> bool) -> bool {
@@ -389,7 +388,7 @@ impl Pods {
         let order =
             |p: &PodShared| (p.pod().metadata.creation_timestamp.as_ref().map(|t| t.0), p.uid.clone());
         let is_ahead = |p: &Arc<PodShared>| {
-            let queued = p.view.read().queued;
+            let queued = p.view.read().lifecycle == Lifecycle::Queued;
             queued && order(p) < order(own)
         };
         self.is_listed() && !self.list().iter().any(is_ahead)
@@ -417,13 +416,13 @@ impl Pods {
             });
             return None;
         }
-        let (started, terminal) = (has_started(&pod), is_terminal(&pod));
-        let shared = Arc::new(PodShared::new(pod, is_static));
-        *shared.view.write() = View {
-            admitted: started && !terminal,
-            queued: !started && !is_static && !self.is_listed(),
-            ..View::default()
+        let lifecycle = match has_started(&pod) {
+            true if !is_terminal(&pod) => Lifecycle::Admitted(Progress::Active),
+            false if !is_static && !self.is_listed() => Lifecycle::Queued,
+            _ => Lifecycle::Deciding,
         };
+        let shared = Arc::new(PodShared::new(pod, is_static));
+        shared.view.write().lifecycle = lifecycle;
         self.by_uid.write().insert(uid, shared.clone());
         Some(shared)
     }
@@ -443,8 +442,7 @@ impl Pods {
     /// Whether a pod needs its CPUs, memory and devices no more: it has stopped for good, or no longer exists.
     pub(crate) fn has_ended(&self, uid: &str) -> bool {
         let Some(pod) = self.get(uid) else { return self.knows_all() };
-        let view = pod.view.read();
-        view.over && view.stopped
+        pod.progress().has_stopped()
     }
 
     /// The pods that hold node resources, except `but`.
@@ -487,10 +485,10 @@ mod tests {
         pod.metadata.uid = Some("u".into());
         let shared = Arc::new(PodShared::new(Arc::new(pod), false));
         pods.by_uid.write().insert("u".into(), shared.clone());
-        shared.view.write().admitted = true;
+        shared.view.write().lifecycle.admit();
         assert_eq!(pods.active("").len(), 1);
         shared.refuse("TopologyAffinityError", String::new());
-        assert!(!shared.view().over, "its worker has not heard of it");
+        assert!(!shared.progress().is_over(), "its worker has not heard of it");
         assert!(pods.active("").is_empty());
     }
 
@@ -510,7 +508,7 @@ mod tests {
         assert!(!pods.may_admit_now(&old));
         pods.set_listed();
         assert!(pods.may_admit_now(&old) && !pods.may_admit_now(&young));
-        old.view.write().queued = false;
+        old.view.write().lifecycle.end_admission();
         assert!(pods.may_admit_now(&young));
     }
 
@@ -551,13 +549,13 @@ mod tests {
             pods.upsert(Arc::new(isopod_api::yaml::from_slice(text.as_bytes()).unwrap()), false).unwrap()
         };
         let (leaving, patient, deleted) = ([add("a")], add("b"), add("c"));
-        leaving[0].view.write().admitted = true;
+        leaving[0].view.write().lifecycle.admit();
         pods.remove("a", None);
         let mut patient = Box::pin(pods.wait_for_force_deleted(&leaving, &patient));
         assert!(tokio::time::timeout(Duration::from_secs(3600), &mut patient).await.is_err());
         pods.remove("c", None);
         assert!(!pods.wait_for_force_deleted(&leaving, &deleted).await);
-        *leaving[0].view.write() = View { admitted: true, over: true, stopped: true, ..View::default() };
+        leaving[0].view.write().lifecycle.advance(Progress::Stopped);
         pods.touch();
         assert!(patient.await);
     }

@@ -105,8 +105,10 @@ impl Writer {
                 self.stored.ineffective = left;
             }
         }
-        if self.shared.view.read().told != self.stored.status.phase {
-            self.shared.view.write().told.clone_from(&self.stored.status.phase);
+        let is_end_reported =
+            self.stored.status.phase.as_deref().is_some_and(isopod_rules::pod::is_terminal_phase);
+        if self.shared.view.read().is_end_reported != is_end_reported {
+            self.shared.view.write().is_end_reported = is_end_reported;
             self.kubelet.pods.touch();
         }
         if report.finished {

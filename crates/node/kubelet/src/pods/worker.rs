@@ -16,7 +16,8 @@ use isopod_cri::Code;
 use isopod_kubelet_core::probe::Kind;
 use isopod_kubelet_core::spec::Role;
 use isopod_kubelet_core::{
-    Action, Host, ImageFacts, Input, LaunchFault, Memory, Observed, Op, Plan, conditions, plan, spec, status,
+    Action, Host, ImageFacts, Input, LaunchFault, Memory, Observed, Op, Plan, Progress, conditions, plan,
+    spec, status,
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -50,8 +51,8 @@ pub(super) fn apply(kubelet: &Arc<Kubelet>, pod: Arc<Pod>, is_static: bool) {
 
 /// Reconciles a pod until it is fully removed or the kubelet shuts down.
 async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
-    let (reports, told) = watch::channel(None);
-    let publisher = tokio::spawn(publish::run(kubelet.clone(), shared.clone(), told));
+    let (reports, received) = watch::channel(None);
+    let publisher = tokio::spawn(publish::run(kubelet.clone(), shared.clone(), received));
     let (prober, verdicts) = Prober::new();
     let mut worker = Worker {
         pod: shared.pod(),
@@ -163,10 +164,10 @@ impl Worker {
             }
             let plan = self.plan();
             if let Some((began, kind)) = sync.take_if(|_| self.ops.is_empty()) {
-                let kind = if plan.over { "kill" } else { kind };
+                let kind = if plan.progress.is_over() { "kill" } else { kind };
                 metrics::POD_WORKER.with_label_values(&[kind]).observe(began.elapsed().as_secs_f64());
             }
-            if plan.purged {
+            if plan.progress == Progress::Purged {
                 return true;
             }
             if self.ops.is_empty() {
@@ -268,13 +269,15 @@ impl Worker {
         let now = self.kubelet.now();
         let input = Input { pod: &pod, observed: &self.observed, now };
         let mut plan = plan(&input, &mut self.memory);
-        if plan.over {
+        if plan.progress.is_over() {
             self.wind_down();
         }
         for n in std::mem::take(&mut plan.notices) {
             self.kubelet.event(&pod, n.container.as_deref(), n.warning, n.reason, n.message);
         }
-        if self.kill_deadline.take_if(|at| plan.stopped || *at <= now).is_some() && !plan.stopped {
+        if self.kill_deadline.take_if(|at| plan.progress.has_stopped() || *at <= now).is_some()
+            && !plan.progress.has_stopped()
+        {
             let text = "Container runtime did not kill the pod within specified grace period.";
             self.kubelet.event(&pod, None, true, "ExceededGracePeriod", text.to_owned());
         }
@@ -283,7 +286,7 @@ impl Worker {
             self.act(action);
         }
         self.apply_resources(&plan, now);
-        self.prober.sync(&self.kubelet, &pod, &self.observed, &self.memory, plan.over);
+        self.prober.sync(&self.kubelet, &pod, &self.observed, &self.memory, plan.progress.is_over());
         self.renew_volumes(&plan, now);
         self.sync_mirror_pod(&plan);
         plan
@@ -315,7 +318,7 @@ impl Worker {
             self.kubelet.devices.registry.add_health_to_status(pod, &mut status);
         }
         let deleted = self.pod.metadata.deletion_timestamp.is_some();
-        let finished = plan.released && deleted && !self.shared.is_static;
+        let finished = plan.progress.is_released() && deleted && !self.shared.is_static;
         let version = self.shared.api_pod().and_then(|stored| stored.metadata.resource_version.clone());
         let is_rewritten = version != self.stored_version;
         self.stored_version = version;
@@ -335,9 +338,7 @@ impl Worker {
         let mut view = self.shared.view.write();
         view.observed = self.observed.clone();
         view.status = self.status.clone();
-        view.over = plan.over;
-        view.stopped = plan.stopped;
-        view.released = plan.released;
+        view.lifecycle.advance(plan.progress);
         drop(view);
         self.kubelet.pods.touch();
         // Once the terminal phase is reported, a replacement pod may arrive and must find the resources free.
@@ -466,7 +467,7 @@ impl Worker {
 
     /// Refreshes the volumes of a running pod when their sources changed or a token is due for renewal.
     fn renew_volumes(&mut self, plan: &Plan, now: Timestamp) {
-        if plan.over || !self.memory.prepared || self.aborts.contains_key(&Op::Prepare) {
+        if plan.progress.is_over() || !self.memory.prepared || self.aborts.contains_key(&Op::Prepare) {
             return;
         }
         let old = self.renew_volumes_at.is_some_and(|at| at <= now);
@@ -482,7 +483,11 @@ impl Worker {
     }
 
     fn sync_mirror_pod(&mut self, plan: &Plan) {
-        if !self.shared.is_static || self.mirroring || plan.over || self.kubelet.config.standalone.is_some() {
+        if !self.shared.is_static
+            || self.mirroring
+            || plan.progress.is_over()
+            || self.kubelet.config.standalone.is_some()
+        {
             return;
         }
         let (kubelet, pod, have) = (self.kubelet.clone(), self.pod.clone(), self.shared.mirror());
@@ -498,8 +503,8 @@ impl Worker {
 
     fn wake(&self, plan: &Plan) -> Option<Timestamp> {
         let busy = self.aborts.contains_key(&Op::Prepare);
-        let renew = self.renew_volumes_at.filter(|_| !plan.over && !busy);
-        let resize = self.resources.retry_at.filter(|_| !plan.over);
+        let renew = self.renew_volumes_at.filter(|_| !plan.progress.is_over() && !busy);
+        let resize = self.resources.retry_at.filter(|_| !plan.progress.is_over());
         [plan.wake_at, renew, resize, self.kill_deadline].into_iter().flatten().min()
     }
 

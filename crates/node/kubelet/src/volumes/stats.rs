@@ -136,7 +136,7 @@ async fn cached<F: Future<Output = Vec<VolumeUsage>>>(
 
 /// The volumes of a pod that is not terminating.
 fn mounted(pod: &PodShared) -> Option<Arc<MountedVolumes>> {
-    pod.with_view(|view| (!view.over).then(|| view.volumes.clone()))
+    pod.with_view(|view| (!view.lifecycle.progress().is_over()).then(|| view.volumes.clone()))
 }
 
 async fn files_of_pod(cx: &csi::Context, pod: Arc<PodShared>) -> Vec<VolumeUsage> {

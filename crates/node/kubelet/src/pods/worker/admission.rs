@@ -25,12 +25,15 @@ impl Worker {
         let verdict = if self.memory.removed {
             Ok(Vec::new())
         } else if known || terminal || self.pod.metadata.deletion_timestamp.is_some() {
-            self.shared.view.write().admitted = !terminal;
+            match terminal {
+                true => self.shared.view.write().lifecycle.refuse(),
+                false => self.shared.view.write().lifecycle.admit(),
+            }
             Ok(Vec::new())
         } else {
             self.decide().await
         };
-        self.shared.view.write().queued = false;
+        self.shared.view.write().lifecycle.end_admission();
         kubelet.pods.touch();
         match verdict {
             Ok(_) if terminal => {}
@@ -132,7 +135,7 @@ impl Worker {
             }
             verdict => verdict?,
         }
-        self.shared.view.write().admitted = true;
+        self.shared.view.write().lifecycle.admit();
         Ok(victims)
     }
 }

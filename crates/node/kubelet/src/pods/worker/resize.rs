@@ -28,7 +28,7 @@ const IN_PROGRESS: &str = "PodResizeInProgress";
 #[derive(Debug, Default)]
 pub(super) struct Resources {
     /// The allocated resources.
-    given: Allocation,
+    allocated: Allocation,
     /// The actuated resources of each container instance, by ID.
     applied: BTreeMap<String, ResourceRequirements>,
     /// The pod-level resources that are applied to the pod's cgroup.
@@ -49,17 +49,18 @@ pub(super) struct Resources {
 impl Worker {
     /// Restores the resources of containers from the pod status after a kubelet restart.
     pub(super) fn take_resources_over(&mut self, before: &PodStatus) {
-        self.resources.given = resize::wanted(&self.pod);
-        self.resources.applied_to_pod.clone_from(&self.resources.given.pod);
+        self.resources.allocated = resize::wanted(&self.pod);
+        self.resources.applied_to_pod.clone_from(&self.resources.allocated.pod);
         if self.shared.is_static {
             return;
         }
-        let told = before.conditions.iter().flatten().any(|c| c.type_ == IN_PROGRESS && c.status == "True");
-        self.resources.under_way = told;
+        let is_under_way =
+            before.conditions.iter().flatten().any(|c| c.type_ == IN_PROGRESS && c.status == "True");
+        self.resources.under_way = is_under_way;
         if !self.observed.sandboxes.is_empty() {
-            self.resources.given.pod = resize::recalled(&self.pod, before);
+            self.resources.allocated.pod = resize::recalled(&self.pod, before);
         }
-        let level = self.resources.given.pod.clone();
+        let level = self.resources.allocated.pod.clone();
         self.resources.applied_to_pod.clone_from(&level);
         let lists = [&before.container_statuses, &before.init_container_statuses];
         for s in lists.into_iter().flatten().flatten() {
@@ -72,7 +73,7 @@ impl Worker {
             };
             let mut given = has.clone();
             given.requests.clone_from(&s.allocated_resources);
-            self.resources.given.containers.insert(s.name.clone(), given);
+            self.resources.allocated.containers.insert(s.name.clone(), given);
             if self.observed.by_id(id).is_some_and(|o| o.running()) {
                 self.resources.applied.insert(id.to_owned(), inherited(level.as_ref(), &has));
             }
@@ -83,9 +84,9 @@ impl Worker {
     pub(super) fn settle_resources(&mut self) {
         let wanted = resize::wanted(&self.pod);
         let over = self.memory.ending.is_some() || self.pod.metadata.deletion_timestamp.is_some();
-        if !resize::differs(&wanted, &self.resources.given) {
+        if !resize::differs(&wanted, &self.resources.allocated) {
             // This includes other spellings of the same quantities, and resources that cannot be resized in place.
-            self.resources.given = wanted;
+            self.resources.allocated = wanted;
             self.resources.judged = None;
         } else if over {
             self.resources.retry_at = None;
@@ -93,11 +94,11 @@ impl Worker {
             self.evaluate_resize(wanted);
         }
         if self.resources.judged.is_some() {
-            self.pod = Arc::new(resize::with(&self.pod, &self.resources.given));
+            self.pod = Arc::new(resize::with(&self.pod, &self.resources.allocated));
         }
         let deferred = !over && matches!(self.resources.judged, Some((_, Verdict::Deferred(_))));
         let mut view = self.shared.view.write();
-        view.given = Some(self.pod.clone());
+        view.allocated = Some(self.pod.clone());
         view.deferred_since = deferred.then(|| view.deferred_since.unwrap_or_else(|| self.kubelet.now()));
     }
 
@@ -127,7 +128,7 @@ impl Worker {
             Some((known, _)) if *known == wanted && !due => return,
             _ => {}
         }
-        let allocated = resize::with(&self.pod, &self.resources.given);
+        let allocated = resize::with(&self.pod, &self.resources.allocated);
         let has_swap = |pod: &Pod, c: &Container| container_config::swap_bytes(&self.kubelet, pod, c) > 0;
         let verdict = if self.shared.is_static {
             Verdict::Infeasible("In-place resize of static-pods is not supported".into())
@@ -139,9 +140,9 @@ impl Worker {
             let _one_at_a_time = self.kubelet.pods.admission.lock();
             let verdict = self.find_room(&allocated, now);
             if verdict == Verdict::Fits {
-                self.resources.given.clone_from(&wanted);
+                self.resources.allocated.clone_from(&wanted);
                 // Before the next pod is admitted.
-                self.shared.view.write().given = Some(self.pod.clone());
+                self.shared.view.write().allocated = Some(self.pod.clone());
             }
             verdict
         };
@@ -179,7 +180,7 @@ impl Worker {
 
     /// Records the allocated resources with which a container is being started.
     pub(super) fn launching(&mut self, name: &str) {
-        if let Some(given) = self.resources.given.of(name) {
+        if let Some(given) = self.resources.allocated.of(name) {
             self.resources.launching.insert(name.to_owned(), given);
         }
     }
@@ -187,9 +188,9 @@ impl Worker {
     /// Running containers whose actuated resources differ from the allocated ones, with the former.
     fn outdated(&self) -> Vec<(String, String, ResourceRequirements)> {
         let mut out = Vec::new();
-        for name in self.resources.given.containers.keys() {
+        for name in self.resources.allocated.containers.keys() {
             let Some(o) = self.observed.latest(name).filter(|o| o.running()) else { continue };
-            let given = self.resources.given.of(name).unwrap_or_default();
+            let given = self.resources.allocated.of(name).unwrap_or_default();
             match self.resources.applied.get(&o.id) {
                 Some(has) if resize::differ(has, &given) => {
                     out.push((name.clone(), o.id.clone(), has.clone()))
@@ -203,23 +204,24 @@ impl Worker {
     /// Whether the pod's cgroup differs from the allocated pod-level resources.
     fn pod_is_outdated(&self) -> bool {
         let of = |level: &Option<ResourceRequirements>| level.clone().unwrap_or_default();
-        resize::differ(&of(&self.resources.applied_to_pod), &of(&self.resources.given.pod))
+        resize::differ(&of(&self.resources.applied_to_pod), &of(&self.resources.allocated.pod))
     }
 
     /// Applies the allocated resources to the running containers.
     pub(super) fn apply_resources(&mut self, plan: &Plan, now: Timestamp) {
         self.resources.applied.retain(|id, _| self.observed.by_id(id).is_some());
         self.memory.resize_restarts.retain(|id| self.observed.by_id(id).is_some_and(|o| o.running()));
-        for name in self.resources.given.containers.keys() {
+        for name in self.resources.allocated.containers.keys() {
             let Some(o) = self.observed.latest(name).filter(|o| o.running()) else { continue };
             let r = &self.resources;
             if !r.applied.contains_key(&o.id) {
-                let with = r.launching.get(name).cloned().or_else(|| r.given.of(name)).unwrap_or_default();
+                let with =
+                    r.launching.get(name).cloned().or_else(|| r.allocated.of(name)).unwrap_or_default();
                 self.resources.applied.insert(o.id.clone(), with);
             }
         }
         let waits = self.resources.error.is_some() && self.resources.retry_at.is_some_and(|at| at > now);
-        if plan.over || waits {
+        if plan.progress.is_over() || waits {
             return;
         }
         if self.resources.judged.is_none() {
@@ -228,7 +230,7 @@ impl Worker {
         self.narrow(now);
         for (name, id, from) in self.outdated() {
             let Some((_, container)) = spec::find(&self.pod, &name) else { continue };
-            let to = self.resources.given.of(&name).unwrap_or_default();
+            let to = self.resources.allocated.of(&name).unwrap_or_default();
             if resize::restarts(&container, &from, &to) {
                 if self.memory.resize_restarts.insert(id) {
                     self.widen();
@@ -248,7 +250,7 @@ impl Worker {
 
     /// The pod's cgroup limits, computed with the previous resources of the pod and of some containers.
     fn pod_limits_with(&self, had: impl Iterator<Item = (String, ResourceRequirements)>) -> cgroup::Limits {
-        let mut before = self.resources.given.clone();
+        let mut before = self.resources.allocated.clone();
         before.pod.clone_from(&self.resources.applied_to_pod);
         before.containers.extend(had);
         cgroup::pod_limits(&resize::with(&self.pod, &before))
@@ -276,7 +278,7 @@ impl Worker {
             Ok(()) => {
                 self.resources.widened = false;
                 if changed {
-                    self.resources.applied_to_pod.clone_from(&self.resources.given.pod);
+                    self.resources.applied_to_pod.clone_from(&self.resources.allocated.pod);
                     self.resources.error = None;
                     // Wake the worker to report it in the status.
                     self.shared.wake.notify_one();
@@ -359,12 +361,12 @@ impl Worker {
     }
 
     fn show_pod_resources(&self, status: &mut PodStatus) {
-        let given = resize::told(&self.pod);
+        let given = resize::for_status(&self.pod);
         status.allocated_resources.clone_from(&given.requests);
-        let mut has = self.resources.given.clone();
+        let mut has = self.resources.allocated.clone();
         has.pod.clone_from(&self.resources.applied_to_pod);
         has.containers.extend(self.outdated().into_iter().map(|(name, _, has)| (name, has)));
-        let has = resize::told(&resize::with(&self.pod, &has));
+        let has = resize::for_status(&resize::with(&self.pod, &has));
         status.resources = (has != ResourceRequirements::default()).then_some(has);
     }
 }
