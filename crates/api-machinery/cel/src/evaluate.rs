@@ -74,7 +74,7 @@ impl<'p, 'v> Evaluator<'p, 'v> {
             Node::Map(entries) => self.map(entries),
             Node::Object(made) => self.made(&made.0, &made.1),
             Node::Fold(fold) => self.fold(fold),
-            Node::Twice { once, place, locals } => {
+            Node::Reused { once, place, locals } => {
                 let before = self.work.cost;
                 self.twice.push(SharedOperand { locals: *locals, free: 0, begins: None });
                 let value = self.node(once);

@@ -43,7 +43,7 @@ pub(crate) enum Node {
     Object(Box<(Name, Fields)>),
     Fold(Box<Fold>),
     /// A subexpression that is used twice, its cache slot, and the number of enclosing comprehension variables.
-    Twice {
+    Reused {
         once: Box<Node>,
         place: u32,
         locals: u32,
@@ -305,11 +305,11 @@ impl<'c> Planner<'c> {
                 Node::Object(Box::new((Arc::clone(name), planned.into())))
             }
             Kind::Fold(fold) => return self.fold(fold),
-            Kind::Twice(once) => {
+            Kind::Reused(once) => {
                 let locals = self.starts.len() as u32;
                 let once = Box::new(self.node(once)?);
                 self.kept.push(of.id);
-                Node::Twice { once, place: self.kept.len() as u32 - 1, locals }
+                Node::Reused { once, place: self.kept.len() as u32 - 1, locals }
             }
             Kind::Again(first) => {
                 let place = self.kept.iter().rposition(|kept| kept == first);

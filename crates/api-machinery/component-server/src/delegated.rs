@@ -96,7 +96,7 @@ pub enum AuthenticationError {
     Token(String),
     /// The request to the API server failed.
     #[error(transparent)]
-    Unasked(#[from] kube::Error),
+    Request(#[from] kube::Error),
     /// The API server does not accept client certificates, or does not publish its client CA.
     #[error("the API server publishes no client CA")]
     NoAuthority,

@@ -62,7 +62,7 @@ impl<'a> Caller<'a> {
         let token = token.filter(|token| !token.trim().is_empty()).ok_or(Error::Unauthorized)?;
         match delegated.owner(token.trim(), SystemClock.now()).await {
             Ok(user) => Ok(Self::User(user, delegated)),
-            Err(AuthenticationError::Unasked(_)) => Err(Error::Unavailable),
+            Err(AuthenticationError::Request(_)) => Err(Error::Unavailable),
             Err(_) => Err(Error::Unauthorized),
         }
     }

@@ -34,7 +34,7 @@ pub use layout::{
     ClusterDir, ClusterLock, NODE_BINARY, NODE_HOST_LOOPBACK, NODE_SAVED_IMAGES, NODE_SHARED_IMAGES, NodeDir,
     StateDir,
 };
-pub use lifecycle::Tie;
+pub use lifecycle::DeletionGuard;
 pub use name::Name;
 pub use protocol::{ClusterStatus, NodeStatus, StopMode};
 pub use registries::{CertificateFiles, REGISTRIES_FILE};

@@ -18,12 +18,12 @@ const SIGNAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Deletes a cluster in the background when it is dropped, or when this process dies.
 #[derive(Debug)]
 #[must_use = "dropping it deletes the cluster"]
-pub struct Tie {
+pub struct DeletionGuard {
     /// It waits for the end of its standard input.
     watcher: Child,
 }
 
-impl Tie {
+impl DeletionGuard {
     /// Lets the cluster outlive this process.
     pub fn release(mut self) {
         // Both fail only if it has exited.
@@ -47,11 +47,11 @@ impl ClusterDir {
     }
 
     /// Ties the cluster's life to this process. The cluster needs only its directory so far.
-    pub fn tie(&self, binary: &Path) -> Result<Tie> {
+    pub fn deletion_guard(&self, binary: &Path) -> Result<DeletionGuard> {
         let mut command = stage::detached(binary, stage::WATCHER, self);
         // The open directory tells this cluster from a later one of the same name.
         command.stdin(Stdio::piped()).stdout(self.open()?).stderr(Stdio::null());
-        Ok(Tie { watcher: command.spawn().failed_on("run", binary)? })
+        Ok(DeletionGuard { watcher: command.spawn().failed_on("run", binary)? })
     }
 
     /// Whether the cluster has a supervisor.
@@ -112,7 +112,7 @@ impl Client {
     }
 }
 
-/// The `main` of the process behind a [`Tie`].
+/// The `main` of the process behind a [`DeletionGuard`].
 pub(crate) fn watch(cluster: &ClusterDir) -> Result<()> {
     stage::close_inherited_files();
     // A CI job or a unit is stopped by killing its whole cgroup. If this fails, the supervisor does not start either.

@@ -52,7 +52,7 @@ fn visit(of: &Expr, checked: &Checked, faults: &mut Faults<'_>) {
     }
     let mark = faults.count();
     of.kind.each(&mut |below| visit(below, checked, faults));
-    if let Kind::Twice(_) = of.kind {
+    if let Kind::Reused(_) = of.kind {
         faults.twice_since(mark);
     }
 }

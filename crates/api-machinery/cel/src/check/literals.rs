@@ -38,7 +38,7 @@ fn visit(of: &Expr, formats: bool, checked: &Checked, faults: &mut Faults<'_>) {
     }
     let mark = faults.count();
     of.kind.each(&mut |below| visit(below, formats, checked, faults));
-    if let Kind::Twice(_) = of.kind {
+    if let Kind::Reused(_) = of.kind {
         faults.twice_since(mark);
     }
 }

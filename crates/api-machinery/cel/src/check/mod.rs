@@ -165,7 +165,7 @@ impl Checker<'_, '_, '_> {
             Kind::Map(_) => self.map(of),
             Kind::Struct { .. } => self.made(of),
             Kind::Fold(_) => self.fold(of),
-            Kind::Twice(once) => {
+            Kind::Reused(once) => {
                 let mark = self.faults.count();
                 self.check(once);
                 self.faults.twice_since(mark);

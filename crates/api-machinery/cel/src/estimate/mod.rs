@@ -135,7 +135,7 @@ impl<'e> Estimator<'e> {
                 self.parts(fields.iter().map(|field| &field.value)).0.plus(CostRange::exactly(STRUCT))
             }
             Kind::Fold(fold) => self.fold(of, fold),
-            Kind::Twice(once) => {
+            Kind::Reused(once) => {
                 let cost = self.cost(once);
                 self.twice.insert(of.id, (once, cost));
                 self.same(of, once);

@@ -253,7 +253,7 @@ impl Parser<'_, '_> {
             return self.fault(variable.at, format!("{name}() variable name must be a simple identifier"));
         };
         let at_target = target.at;
-        let target = self.make(at_target, Kind::Twice(Box::new(target)))?;
+        let target = self.make(at_target, Kind::Reused(Box::new(target)))?;
         let again = self.make(at_target, Kind::Again(target.id))?;
         let method =
             |name: &str, of: Expr| Kind::Call { name: name.into(), target: Some(Box::new(of)), args: vec![] };

@@ -81,7 +81,7 @@ pub(crate) enum Kind {
     },
     Fold(Box<Fold>),
     /// A subexpression that a macro uses twice. It is evaluated once and charged twice.
-    Twice(Box<Expr>),
+    Reused(Box<Expr>),
     /// The second use, with the node ID of the first, which has just been evaluated.
     Again(u32),
 }
@@ -138,7 +138,7 @@ impl Kind {
     pub(crate) fn each<'e>(&'e self, see: &mut dyn FnMut(&'e Expr)) {
         match self {
             Kind::Literal(_) | Kind::Ident(_) | Kind::Again(_) => {}
-            Kind::Select { of, .. } | Kind::Twice(of) => see(of),
+            Kind::Select { of, .. } | Kind::Reused(of) => see(of),
             Kind::Call { target, args, .. } => {
                 target.iter().for_each(|target| see(target));
                 args.iter().for_each(see);

@@ -85,7 +85,7 @@ impl Criteria {
         if !self.equivalent || !rules.iter().any(|rule| rule.concerns(request)) {
             return None;
         }
-        let others = request.particulars.equivalents();
+        let others = request.details.equivalents();
         rules.iter().find_map(|rule| others.iter().find(|other| rule.matches(request, other)).copied())
     }
 
@@ -280,7 +280,7 @@ mod tests {
             group: "",
             resource,
             asked: Target { group: "", version: "v1", resource, kind: ("", "v1", "X") },
-            particulars: &Events,
+            details: &Events,
             subresource,
             namespace: words.get(2).copied().unwrap_or_default(),
             name: "x",

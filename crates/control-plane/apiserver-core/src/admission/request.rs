@@ -66,7 +66,7 @@ pub struct Request<'a> {
     /// The resource and kind that the client requested.
     pub asked: Target<'a>,
     /// Further details, computed on demand.
-    pub particulars: &'a dyn RequestDetails,
+    pub details: &'a dyn RequestDetails,
     /// Subresource or empty.
     pub subresource: &'a str,
     /// Namespace or empty.

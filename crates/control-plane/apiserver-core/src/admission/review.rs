@@ -33,7 +33,7 @@ pub fn review(request: &Request<'_>, target: &Target<'_>) -> Value {
         "operation": request.operation.name(),
         "userInfo": user,
         "dryRun": request.dry_run,
-        "options": request.particulars.options(),
+        "options": request.details.options(),
     });
     // The namespace of a Namespace is its own name.
     let is_namespace = (request.asked.group, request.asked.resource) == ("", "namespaces");

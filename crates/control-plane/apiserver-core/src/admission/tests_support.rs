@@ -82,7 +82,7 @@ impl<'a> Change<'a> {
             group,
             resource,
             asked: Target { group, version: "v1", resource, kind: ("", "v1", "") },
-            particulars: &NoDetails,
+            details: &NoDetails,
             subresource: self.subresource,
             namespace: self.namespace,
             name: self.name,

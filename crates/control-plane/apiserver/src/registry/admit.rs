@@ -132,7 +132,7 @@ impl Write<'_> {
                 group: stored.group(),
                 resource: &stored.plural,
                 asked: versions.requested_target(),
-                particulars: &versions,
+                details: &versions,
                 subresource: self.subresource,
                 namespace: self.namespace,
                 name: &name,

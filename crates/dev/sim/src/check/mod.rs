@@ -29,7 +29,7 @@ pub enum Violation {
     },
     /// Two writes claim the same revision.
     #[error("revision {revision} was assigned twice: {first}; {second}")]
-    Twice {
+    DuplicateRevision {
         /// The revision.
         revision: i64,
         /// The first that claims it.

@@ -104,7 +104,11 @@ fn place(
             if plain(&answer) == got {
                 if let Some(first) = claims.insert(revision, index) {
                     let first = history.operations[first].to_string();
-                    violations.push(Violation::Twice { revision, first, second: operation.to_string() });
+                    violations.push(Violation::DuplicateRevision {
+                        revision,
+                        first,
+                        second: operation.to_string(),
+                    });
                 }
                 return HistoryPosition::At(revision);
             }
@@ -394,7 +398,7 @@ mod tests {
     fn two_writes_acknowledged_with_one_revision_are_detected() {
         let operations = vec![put(1, (0, 10), "a", "1", 2), put(2, (0, 10), "a", "1", 2)];
         let found = violations(operations, &[put_event("a", "1", 2, 2, 1)]);
-        assert!(matches!(&found[..], [Violation::Twice { revision: 2, .. }]), "{found:?}");
+        assert!(matches!(&found[..], [Violation::DuplicateRevision { revision: 2, .. }]), "{found:?}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! `isopod cluster create`, and the part of it that `isopod cluster run` shares.
 //!
 //! What can be checked is checked before anything is created. From then on the cluster is tied to the process: a failure
-//! or a signal deletes it here, and after `kill -9` the tie does.
+//! or a signal deletes it here, and after `kill -9` the guard does.
 
 use super::arguments::FlagParser;
 use super::list::{self, OutputFlag};
@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_cli::flags::ParsedFlags;
 use isopod_cli::output::format_error;
-use isopod_local_cluster::{ClusterDir, ClusterLock, ClusterSpec, Error, Name, StateDir, Tie};
+use isopod_local_cluster::{ClusterDir, ClusterLock, ClusterSpec, DeletionGuard, Error, Name, StateDir};
 use isopod_rootless::enter_for_local_clusters;
 use std::path::PathBuf;
 use std::time::Instant;
@@ -51,8 +51,8 @@ pub(super) fn run(args: CreateArgs, state: &StateDir, parser: FlagParser, progre
     let context_file = file.map(std::path::absolute).transpose().context("--kubeconfig")?;
     let wait = wait_flags(&args.wait, &description);
     let request = NewCluster { description, wait, context_file, is_temporary: false, parser };
-    let (tie, _lock) = request.create(&cluster, progress)?;
-    tie.release();
+    let (guard, _lock) = request.create(&cluster, progress)?;
+    guard.release();
     list::created(&cluster, args.output)
 }
 
@@ -76,8 +76,12 @@ pub(super) struct NewCluster {
 }
 
 impl NewCluster {
-    /// Returns when the cluster is ready. Dropping the tie deletes it.
-    pub(super) fn create(&self, cluster: &ClusterDir, progress: &Progress) -> Result<(Tie, ClusterLock)> {
+    /// Returns when the cluster is ready. Dropping the guard deletes it.
+    pub(super) fn create(
+        &self,
+        cluster: &ClusterDir,
+        progress: &Progress,
+    ) -> Result<(DeletionGuard, ClusterLock)> {
         let (state, name) = (cluster.state(), cluster.name());
         let description = &self.description;
         description.translation.warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
@@ -100,11 +104,12 @@ impl NewCluster {
                 eprintln!("warning: failed to delete cluster {name}: {}", format_error(&error.into()));
             }
         };
-        let tie = super::binary().and_then(|binary| Ok(cluster.tie(&binary)?)).inspect_err(roll_back)?;
+        let guard =
+            super::binary().and_then(|binary| Ok(cluster.deletion_guard(&binary)?)).inspect_err(roll_back)?;
         match self.start(cluster, spec, source, progress).inspect_err(roll_back) {
-            Ok(()) => Ok((tie, lock)),
+            Ok(()) => Ok((guard, lock)),
             Err(error) => {
-                tie.release();
+                guard.release();
                 Err(error.context(format!("failed to create cluster {name}")))
             }
         }

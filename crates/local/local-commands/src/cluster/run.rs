@@ -3,7 +3,7 @@
 //! The command must see the user's own namespaces and cgroup, which an ordinary user's process leaves to create a
 //! cluster. So there are two children: the command, and a *holder*, which is `isopod cluster --hold NAME run` with the
 //! same flags. The holder creates the cluster, writes a byte to a socket, and deletes the cluster when the socket is
-//! closed, which the kernel does even after `kill -9`. If the holder is killed too, the cluster's tie deletes it.
+//! closed, which the kernel does even after `kill -9`. If the holder is killed too, the cluster's guard deletes it.
 //!
 //! The command's parent is a *reaper*, a fork of this process that kills the command's [descendants] if this process
 //! dies. The command stays in this process's group, so the terminal and job control treat the two as one job.
@@ -91,7 +91,7 @@ pub(super) fn hold(
     let wait = wait_flags(&args.wait, &description);
     let request = NewCluster { description, wait, context_file: None, is_temporary: true, parser };
     // Without the lock, so that the command can change and save the cluster.
-    let (tie, _) = request.create(&cluster, progress)?;
+    let (guard, _) = request.create(&cluster, progress)?;
     // An error too means that the parent is gone.
     let _ = socket.write_all(b"\n").and_then(|()| io::copy(&mut socket, &mut io::sink()));
     match super::lock(&cluster, progress) {
@@ -102,7 +102,7 @@ pub(super) fn hold(
             super::lifecycle::remove(&cluster)?;
         }
     }
-    tie.release();
+    guard.release();
     progress.step(&format!("cluster {name} deleted"));
     Ok(())
 }
