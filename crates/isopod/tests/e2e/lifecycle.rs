@@ -3,7 +3,7 @@
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Agent, Cluster, ClusterOptions, busybox, eventually, run, run_ok, until};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 fn contains(text: &str, wanted: &str) -> Result<()> {
@@ -44,6 +44,7 @@ fn up_demo_status_and_down_work_and_a_purge_leaves_nothing() -> Result<()> {
     contains(&run_ok(kubectl.env("KUBECONFIG", cluster.directory.path().join(".kube/config")))?, "node-1")?;
     cluster.kubectl(&["rollout", "status", "deployment/isopod-demo", "--timeout=60s"])?;
     contains(&cluster.isopod(&["demo"], &["--delete"])?, "demo deleted")?;
+    ensure!(!node_cgroups().is_empty(), "the test does not see the node's cgroups");
     cluster.isopod(&["down", "--purge"], &[])?;
     nothing_is_left(&cluster)
 }
@@ -128,6 +129,13 @@ fn down_leaves_other_directories_alone() -> Result<()> {
     contains(&cluster.kubectl(&["exec", "p", "--", "echo", "alive"])?, "alive")
 }
 
+/// The cgroups of a node that exist, on cgroup v1 or v2.
+fn node_cgroups() -> Vec<PathBuf> {
+    let hierarchies = ["", "memory", "cpu", "pids"].map(|name| Path::new("/sys/fs/cgroup").join(name));
+    let groups = hierarchies.iter().flat_map(|root| ["isopod", "kubepods"].map(|group| root.join(group)));
+    groups.filter(|group| group.exists()).collect()
+}
+
 fn nothing_is_left(cluster: &Cluster) -> Result<()> {
     let directory = cluster.directory.path().to_string_lossy().into_owned();
     for name in ["data", "run"] {
@@ -144,12 +152,7 @@ fn nothing_is_left(cluster: &Cluster) -> Result<()> {
     ensure!(!tables.contains("isopod"), "tables are left: {tables}");
     let links = run_ok(cluster.host.command("ip").args(["-br", "link"]))?;
     ensure!(!links.contains("isopod"), "links are left: {links}");
-    for controller in ["memory", "cpu", "pids"] {
-        for group in ["isopod", "kubepods"] {
-            let path = Path::new("/sys/fs/cgroup").join(controller).join(group);
-            ensure!(!path.exists(), "{} is left", path.display());
-        }
-    }
+    ensure!(node_cgroups().is_empty(), "cgroups are left: {:?}", node_cgroups());
     let context = std::fs::read_to_string(cluster.directory.path().join(".kube/config"))?;
     ensure!(!context.contains("server: https"), "the context is left:\n{context}");
     Ok(())

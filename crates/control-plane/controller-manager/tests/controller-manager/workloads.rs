@@ -119,13 +119,30 @@ async fn foreground_deletion_removes_dependents_and_orphan_keeps_them() {
         if owned { Ok(()) } else { Err(format!("{sets:?}")) }
     })
     .await;
+    // While a finalizer holds the pod, its owners must exist.
+    let pods = cluster.api("v1", "Pod", "pods", Some("shop"));
+    let finalizers = |list: Value| Patch::Merge(json!({"metadata": {"finalizers": list}}));
+    let name = list(&pods).await[0]["metadata"]["name"].as_str().unwrap().to_owned();
+    pods.patch(&name, &PatchParams::default(), &finalizers(json!(["example.com/hold"]))).await.unwrap();
     deployments.delete("a", &DeleteParams::foreground()).await.unwrap();
+    eventually("deletion of the pod", || async {
+        let pods = list(&pods).await;
+        let is_terminating = |pod: &Value| !pod["metadata"]["deletionTimestamp"].is_null();
+        if pods.len() == 1 && is_terminating(&pods[0]) { Ok(()) } else { Err(format!("{pods:?}")) }
+    })
+    .await;
+    for owners in [list(&deployments).await, list(&sets).await] {
+        let finalizers = Vec::from_iter(owners.iter().map(|owner| &owner["metadata"]["finalizers"]));
+        assert_eq!(finalizers, [&json!(["foregroundDeletion"])]);
+    }
+    pods.patch(&name, &PatchParams::default(), &finalizers(json!(null))).await.unwrap();
     eventually("foreground deletion", || async {
         simulate_kubelet(&cluster).await;
         let (left, sets) = (list(&deployments).await.len(), list(&sets).await.len());
         if (left, sets) == (0, 0) { Ok(()) } else { Err(format!("{left} deployments, {sets} sets")) }
     })
     .await;
+    assert_eq!(list(&pods).await, Vec::<Value>::new());
     cluster.end().await;
 }
 

@@ -198,13 +198,20 @@ async fn concurrent_creates_cannot_exceed_a_resource_quota() {
     quota["status"] = json!({"hard": hard, "used": {"configmaps": "0"}});
     let counted = admin.put(&format!("{quotas}/q/status"), &quota).await;
     assert_eq!(counted.code, 200, "{}", counted.body);
+    let used =
+        || async { admin.get(&format!("{quotas}/q")).await.body["status"]["used"]["configmaps"].clone() };
+    // A create that fails after reserving quota releases the reservation.
+    for code in [201, 409] {
+        assert_eq!(admin.post(maps, &json!({"metadata": {"name": "first"}})).await.code, code);
+        assert_eq!(used().await, "1");
+    }
     let tries = (0..8).map(|n| {
         let admin = admin.clone();
         async move { admin.post(maps, &json!({"metadata": {"name": format!("m{n}")}})).await }
     });
     let answers = futures::future::join_all(tries).await;
-    let made = answers.iter().filter(|answer| answer.code == 201).count();
-    assert_eq!(made, 3, "{:?}", answers.iter().map(|a| &a.body["message"]).collect::<Vec<_>>());
+    let created = answers.iter().filter(|answer| answer.code == 201).count();
+    assert_eq!(created, 2, "{:?}", answers.iter().map(|a| &a.body["message"]).collect::<Vec<_>>());
     let refused = answers.iter().find(|answer| answer.code == 403).expect("one is refused");
     let message = refused.body["message"].as_str().unwrap();
     assert!(
@@ -212,9 +219,6 @@ async fn concurrent_creates_cannot_exceed_a_resource_quota() {
             "exceeded quota: q, requested: configmaps=1, used: configmaps=3, limited: configmaps=3"
         )
     );
-    // A create that fails after reserving quota releases the reservation.
-    let used =
-        || async { admin.get(&format!("{quotas}/q")).await.body["status"]["used"]["configmaps"].clone() };
     assert_eq!(used().await, "3");
     server.stop();
 }
