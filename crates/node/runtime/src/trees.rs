@@ -1,23 +1,15 @@
 //! File-descriptor-based mounts: cloned from an open descriptor, modified while detached, then attached.
 //!
 //! A source is never looked up again by a path that was checked earlier (compare CVE-2021-25741).
-#![allow(unsafe_code, reason = "the calls of Linux's newer mount interface have no safe wrapper")]
+#![allow(unsafe_code, reason = "mount_setattr has no safe wrapper")]
 
-use std::ffi::{CStr, CString};
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
-use std::os::unix::ffi::OsStrExt;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
-use nix::fcntl::AT_FDCWD;
 use nix::libc;
 use nix::mount::MsFlags;
-
-/// As `linux/mount.h` has them.
-const FSCONFIG_SET_FLAG: libc::c_uint = 0;
-const FSCONFIG_SET_STRING: libc::c_uint = 1;
-const FSCONFIG_CMD_CREATE: libc::c_uint = 6;
-const FSOPEN_CLOEXEC: libc::c_uint = 1;
-const FSMOUNT_CLOEXEC: libc::c_uint = 1;
+use rustix::fs::CWD;
+use rustix::mount::{self, FsMountFlags, FsOpenFlags, MountAttrFlags, MoveMountFlags, OpenTreeFlags};
 
 /// Whether an operation concerns one mount, or also all mounts below it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,12 +28,9 @@ impl Depth {
     }
 }
 
-/// Takes ownership of the descriptor that a system call returned.
-fn made(answer: libc::c_long) -> nix::Result<OwnedFd> {
-    let number = nix::Error::result(answer)?;
-    let number = i32::try_from(number).map_err(|_| nix::Error::EBADF)?;
-    // SAFETY: the kernel has just made this descriptor for us; nobody else knows it.
-    Ok(unsafe { OwnedFd::from_raw_fd(number) })
+/// The runtime's other system calls fail with nix's errors.
+fn errno(error: rustix::io::Errno) -> nix::Error {
+    nix::Error::from_raw(error.raw_os_error())
 }
 
 /// A detached recursive clone of the mount tree at an open file or directory.
@@ -51,10 +40,8 @@ pub(crate) fn clone_tree(opened: &impl AsFd) -> nix::Result<OwnedFd> {
 
 /// A detached clone of the mount that was opened. A clone of a shared mount is its peer.
 pub(crate) fn clone(opened: &impl AsFd, depth: Depth) -> nix::Result<OwnedFd> {
-    let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC | depth.flags();
-    let number = opened.as_fd().as_raw_fd();
-    // SAFETY: the descriptor is open, and the path is an empty C string.
-    made(unsafe { libc::syscall(libc::SYS_open_tree, number, c"".as_ptr(), flags) })
+    let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+    mount::open_tree(opened, c"", flags | OpenTreeFlags::from_bits_retain(depth.flags())).map_err(errno)
 }
 
 /// Idmaps a detached mount with a user namespace. Submounts are left alone, since their filesystems may not support it.
@@ -101,52 +88,42 @@ fn change(tree: &impl AsFd, attributes: libc::mount_attr, depth: Depth) -> nix::
 
 /// Puts a detached mount at `target`.
 pub(crate) fn attach(tree: &impl AsFd, target: &Path) -> nix::Result<()> {
-    move_mount(tree, AT_FDCWD, &c_string(target.as_os_str().as_bytes())?, 0)
+    move_mount(tree, CWD, target, MoveMountFlags::empty())
 }
 
 /// Puts a detached mount on a file or directory that was opened.
 pub(crate) fn attach_at(tree: &impl AsFd, target: &impl AsFd) -> nix::Result<()> {
-    move_mount(tree, target.as_fd(), c"", libc::MOVE_MOUNT_T_EMPTY_PATH)
+    move_mount(tree, target.as_fd(), Path::new(""), MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH)
 }
 
 /// Gives a private mount the peer group and the master of another mount of the same filesystem. Fails with EINVAL if
 /// that one is private too, and before Linux 5.15.
 pub(crate) fn copy_propagation(from: &impl AsFd, to: &impl AsFd) -> nix::Result<()> {
-    move_mount(from, to.as_fd(), c"", libc::MOVE_MOUNT_T_EMPTY_PATH | libc::MOVE_MOUNT_SET_GROUP)
+    move_mount(
+        from,
+        to.as_fd(),
+        Path::new(""),
+        MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_SET_GROUP,
+    )
 }
 
-fn move_mount(from: &impl AsFd, dir: BorrowedFd<'_>, path: &CStr, flags: libc::c_uint) -> nix::Result<()> {
-    let (from, flags) = (from.as_fd().as_raw_fd(), flags | libc::MOVE_MOUNT_F_EMPTY_PATH);
-    // SAFETY: both descriptors are valid, and both paths are C strings.
-    let answer = unsafe {
-        libc::syscall(libc::SYS_move_mount, from, c"".as_ptr(), dir.as_raw_fd(), path.as_ptr(), flags)
-    };
-    nix::Error::result(answer).map(drop)
+fn move_mount(from: &impl AsFd, dir: BorrowedFd<'_>, path: &Path, flags: MoveMountFlags) -> nix::Result<()> {
+    mount::move_mount(from, c"", dir, path, flags | MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH).map_err(errno)
 }
 
 /// Creates a detached filesystem. Options are `key` or `key=value`, attributes are `MOUNT_ATTR_*`.
 pub(crate) fn new_filesystem(kind: &str, options: &[&str], attributes: u64) -> nix::Result<OwnedFd> {
-    let kind = c_string(kind)?;
-    // SAFETY: the name is a C string.
-    let context = made(unsafe { libc::syscall(libc::SYS_fsopen, kind.as_ptr(), FSOPEN_CLOEXEC) })?;
-    let number = context.as_raw_fd();
-    let configure = |command: libc::c_uint, key: Option<&str>, value: Option<&str>| {
-        let (key, value) = (key.map(c_string).transpose()?, value.map(c_string).transpose()?);
-        let [key, value] = [&key, &value].map(|text| text.as_deref().map_or(std::ptr::null(), CStr::as_ptr));
-        // SAFETY: the descriptor is open, and key and value are null or C strings that outlive the call.
-        nix::Error::result(unsafe { libc::syscall(libc::SYS_fsconfig, number, command, key, value, 0) })
+    let attributes = MountAttrFlags::from_bits_retain(attributes.try_into().map_err(|_| nix::Error::EINVAL)?);
+    let create = || {
+        let context = mount::fsopen(kind, FsOpenFlags::FSOPEN_CLOEXEC)?;
+        for option in options {
+            match option.split_once('=') {
+                Some((key, value)) => mount::fsconfig_set_string(&context, key, value)?,
+                None => mount::fsconfig_set_flag(&context, *option)?,
+            }
+        }
+        mount::fsconfig_create(&context)?;
+        mount::fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
     };
-    for option in options {
-        match option.split_once('=') {
-            Some((key, value)) => configure(FSCONFIG_SET_STRING, Some(key), Some(value))?,
-            None => configure(FSCONFIG_SET_FLAG, Some(option), None)?,
-        };
-    }
-    configure(FSCONFIG_CMD_CREATE, None, None)?;
-    // SAFETY: a system call on numbers.
-    made(unsafe { libc::syscall(libc::SYS_fsmount, number, FSMOUNT_CLOEXEC, attributes) })
-}
-
-fn c_string(text: impl Into<Vec<u8>>) -> nix::Result<CString> {
-    CString::new(text).map_err(|_| nix::Error::EINVAL)
+    create().map_err(errno)
 }
