@@ -8,6 +8,7 @@
 use anyhow::{Context, Result, bail};
 use isopod_api::quantity::Quantity;
 use isopod_etcd::{DEFAULT_QUOTA_BYTES, Engine};
+use isopod_host::cgroups::{CGROUP_MOUNT, Membership, OWN_MEMBERSHIPS};
 use std::path::{Path, PathBuf};
 
 /// The smallest quota: its history budget still holds a few of the largest objects.
@@ -97,21 +98,13 @@ fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"));
     let mut limits: Vec<u64> = Vec::new();
     limits.extend(total.and_then(|kib| kib.trim().parse::<u64>().ok()).map(|kib| kib.saturating_mul(1024)));
-    for line in read(Path::new("/proc/self/cgroup")).unwrap_or_default().lines() {
-        let Some((controllers, cgroup)) = line.split_once(':').and_then(|(_, rest)| rest.split_once(':'))
-        else {
-            continue;
-        };
-        let (mount, files): (_, &[&str]) = match controllers {
-            "" => ("/sys/fs/cgroup", &["memory.max", "memory.high"]),
-            _ if controllers.split(',').any(|name| name == "memory") => {
-                ("/sys/fs/cgroup/memory", &["memory.limit_in_bytes"])
-            }
-            _ => continue,
-        };
+    let own = read(Path::new(OWN_MEMBERSHIPS)).unwrap_or_default();
+    let v1 = Membership::v1(&own, "memory").map(|own| (own, "memory", &["memory.limit_in_bytes"][..]));
+    let v2 = Membership::v2(&own).map(|own| (own, "", &["memory.max", "memory.high"][..]));
+    for (own, hierarchy, files) in v1.into_iter().chain(v2) {
         // In a container without a cgroup namespace the path is the host's, and only the mount's root exists.
-        for ancestor in Path::new(cgroup.trim_start_matches('/')).ancestors() {
-            let directory = Path::new(mount).join(ancestor);
+        for ancestor in Path::new(own.relative_path()).ancestors() {
+            let directory = Path::new(CGROUP_MOUNT).join(hierarchy).join(ancestor);
             limits.extend(
                 files.iter().filter_map(|file| read(&directory.join(file))?.trim().parse::<u64>().ok()),
             );

@@ -7,9 +7,11 @@
 use crate::error::Context;
 use crate::{ClusterDir, Error, Name, NodeSize, Result, wait};
 use isopod_host::cgroups::wait::{TIMEOUT, retry_while_busy};
-use isopod_host::cgroups::{LEAF, controllers, delegate_cgroup, freezer, scope_of};
+use isopod_host::cgroups::{
+    CGROUP_MOUNT, LEAF, OWN_MEMBERSHIPS, controllers, delegate_cgroup, freezer, scope_of,
+};
 use isopod_host::mounts::Mount;
-use isopod_host::userns::{CGROUP_MOUNT, Delegation};
+use isopod_host::userns::Delegation;
 use nix::unistd::{AccessFlags, access};
 use serde::{Deserialize, Serialize};
 use std::fs;
@@ -50,7 +52,7 @@ impl Cgroup {
     /// The parent of the clusters that this process starts.
     pub(crate) fn of_host() -> Result<Self> {
         if isopod_host::userns::current().is_some_and(|own| own.cgroup == Delegation::Unavailable) {
-            let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+            let own = fs::read_to_string(OWN_MEMBERSHIPS).unwrap_or_default();
             let scope = scope(&own).filter(|path| access(path, AccessFlags::W_OK).is_ok());
             let directory = |path| CgroupDir { mount_point: CGROUP_MOUNT.into(), path, is_v2: true };
             return Ok(Self(scope.map(directory).into_iter().collect()));

@@ -6,7 +6,7 @@
 
 use crate::helper;
 use anyhow::{Context, Result, ensure};
-use isopod_host::cgroups::{LEAF, scope_of};
+use isopod_host::cgroups::{CGROUP_MOUNT, LEAF, scope_of};
 use isopod_installation::process::{Process, pause};
 use nix::unistd::geteuid;
 use std::fs;
@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-pub(super) const ROOT: &str = "/sys/fs/cgroup";
 const PREFIX: &str = "isopod-rootless-";
 /// How long systemd may take to move a process, as for a D-Bus call.
 const MOVE_TIME_MAX: Duration = Duration::from_secs(25);
@@ -38,7 +37,7 @@ impl Scope {
     }
 
     fn parse(cgroups: &str) -> Option<Self> {
-        scope_of(cgroups, Path::new(ROOT), PREFIX).map(Self)
+        scope_of(cgroups, Path::new(CGROUP_MOUNT), PREFIX).map(Self)
     }
 
     fn name(&self) -> &str {
@@ -68,7 +67,7 @@ pub(super) fn runtime_dir() -> Option<PathBuf> {
 /// node warns that limits are not enforced.
 pub(super) fn create_scope() -> Option<Scope> {
     let has_session = runtime_dir().is_some_and(|directory| directory.join("systemd").is_dir());
-    if !has_session || !Path::new(ROOT).join("cgroup.controllers").exists() {
+    if !has_session || !Path::new(CGROUP_MOUNT).join("cgroup.controllers").exists() {
         return None;
     }
     let warn = |error: &anyhow::Error| {
@@ -121,7 +120,7 @@ mod tests {
     #[test]
     fn only_the_scope_of_a_cluster_is_recognized() {
         let scope = "/user.slice/user@1000.service/app.slice/isopod-rootless-7.scope";
-        let want = Some(Scope(format!("{ROOT}{scope}").into()));
+        let want = Some(Scope(format!("{CGROUP_MOUNT}{scope}").into()));
         assert_eq!(Scope::parse(&format!("0::{scope}\n")), want);
         assert_eq!(Scope::parse(&format!("1:name=x:/\n0::{scope}/init\n")), want);
         for other in ["0::/\n", "0::/init\n", "0::/user.slice/session-1.scope\n", "1:cpu:/\n"] {

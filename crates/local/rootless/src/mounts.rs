@@ -2,8 +2,9 @@
 //!
 //! Mounts of the host cannot be removed in a user namespace, so they are covered. Nothing propagates to the host.
 
-use crate::{ROOTLESS_RUN_DIR, cgroup};
+use crate::ROOTLESS_RUN_DIR;
 use anyhow::{Context, Result, ensure};
+use isopod_host::cgroups::CGROUP_MOUNT;
 use nix::mount::{MsFlags, mount};
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -37,8 +38,8 @@ pub(super) fn set_up(state: &Path, has_cgroup: bool) -> Result<()> {
     ensure!(state.is_dir(), "the data directory of a rootless cluster cannot be in /var/log");
     if has_cgroup {
         // The kernel does not mount a filesystem directly on itself.
-        mount_new("tmpfs", Path::new(cgroup::ROOT), NONE)?;
-        mount_new("cgroup2", Path::new(cgroup::ROOT), NONE)?;
+        mount_new("tmpfs", Path::new(CGROUP_MOUNT), NONE)?;
+        mount_new("cgroup2", Path::new(CGROUP_MOUNT), NONE)?;
     }
     // As under systemd, for the mount propagation of volumes.
     mount(NONE, "/", NONE, MsFlags::MS_REC | MsFlags::MS_SHARED, NONE).context("failed to make mounts shared")

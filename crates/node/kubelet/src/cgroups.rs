@@ -22,6 +22,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_host::cgroups::CGROUP_MOUNT;
 use isopod_host::userns::Delegation;
 use isopod_kubelet_core::cgroup::{self, Limits};
 use isopod_kubelet_core::memory_qos::MemoryQos;
@@ -37,7 +38,6 @@ use systemd::{Systemd, UnitChange};
 pub(crate) use units::stop_slices;
 pub(crate) use usage::{BlockIo, Detail, Stat, Usage};
 
-const ROOT: &str = "/sys/fs/cgroup";
 const SWAP: &str = "memory.swap.max";
 const CLASSES: [&str; 3] = [cgroup::ROOT, BURSTABLE, BEST_EFFORT];
 const BURSTABLE: &str = "/kubepods/burstable";
@@ -87,7 +87,7 @@ impl Cgroups {
 
     /// Detects the cgroup layout. `base` is the parent of the kubelet's cgroups.
     pub(crate) fn detect(base: &str, pids: i64, cpu_period: Option<Duration>) -> Self {
-        let root = Path::new(ROOT);
+        let root = Path::new(CGROUP_MOUNT);
         let layout =
             if isopod_host::userns::current().is_some_and(|own| own.cgroup == Delegation::Unavailable) {
                 Layout::Unavailable
@@ -174,7 +174,7 @@ impl Cgroups {
         let path = self.path(name);
         let roots: Vec<PathBuf> = match &self.layout {
             Layout::V1(_) => {
-                let entries = fs::read_dir(ROOT).into_iter().flatten().flatten();
+                let entries = fs::read_dir(CGROUP_MOUNT).into_iter().flatten().flatten();
                 entries.filter(|e| e.file_type().is_ok_and(|kind| kind.is_dir())).map(|e| e.path()).collect()
             }
             Layout::V2(root) => vec![root.clone()],

@@ -18,8 +18,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use isopod_host::cgroups::{CGROUP_MOUNT, Membership, OWN_MEMBERSHIPS};
 use isopod_host::mounts::Mount;
-use isopod_host::userns::{CGROUP_MOUNT, Delegation};
+use isopod_host::userns::Delegation;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -189,8 +190,7 @@ impl Cgroups {
     ///
     /// Other hierarchies are left alone, since each move waits for a kernel grace period.
     pub(crate) fn leave_service(&self, group: &str) -> Result<(), Error> {
-        let path = "/proc/self/cgroup";
-        let own = std::fs::read_to_string(path).what(|| format!("read {path}"))?;
+        let own = std::fs::read_to_string(OWN_MEMBERSHIPS).what(|| format!("read {OWN_MEMBERSHIPS}"))?;
         for (mount, own_group) in self.supervised(&own) {
             if own_group == "/" {
                 continue;
@@ -210,9 +210,7 @@ impl Cgroups {
     /// The hierarchies that supervisors use, each with this process's cgroup according to `/proc/self/cgroup`.
     fn supervised<'a>(&self, own: &'a str) -> Vec<(PathBuf, &'a str)> {
         let mut found = Vec::new();
-        for line in own.lines() {
-            let mut fields = line.splitn(3, ':').skip(1);
-            let (Some(controllers), Some(group)) = (fields.next(), fields.next()) else { continue };
+        for Membership { controllers, path: group } in Membership::all(own) {
             let mount = match controllers {
                 "" => self.v2.clone(),
                 name if name.starts_with("name=") => self.v1.get(name).cloned(),

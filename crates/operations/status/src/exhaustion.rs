@@ -1,5 +1,6 @@
 //! Finds the limit that a running server or agent has reached, which it may be unable to report itself.
 
+use isopod_host::cgroups::{CGROUP_MOUNT, Membership};
 use serde::Serialize;
 use std::path::Path;
 
@@ -40,11 +41,12 @@ fn find(pid: i32, descriptors: usize, read: impl Fn(&Path) -> Option<String>) ->
         return Some(Exhausted::FileDescriptors);
     }
     let cgroups = of_process("cgroup");
-    let on_v1 = cgroups.lines().find_map(|line| Some(("/sys/fs/cgroup/pids", line.split_once(":pids:/")?.1)));
-    let (mount, cgroup) = on_v1
-        .or_else(|| cgroups.lines().find_map(|line| Some(("/sys/fs/cgroup", line.strip_prefix("0::/")?))))?;
+    let (mount, cgroup) = match Membership::v1(&cgroups, "pids") {
+        Some(own) => (Path::new(CGROUP_MOUNT).join("pids"), own.relative_path()),
+        None => (CGROUP_MOUNT.into(), Membership::v2(&cgroups)?.relative_path()),
+    };
     let is_full = |cgroup: &Path| {
-        let number = |file: &str| read(&Path::new(mount).join(cgroup).join(file))?.trim().parse::<u64>().ok();
+        let number = |file: &str| read(&mount.join(cgroup).join(file))?.trim().parse::<u64>().ok();
         number("pids.max").zip(number("pids.current")).is_some_and(|(max, current)| current >= max)
     };
     Path::new(cgroup).ancestors().any(is_full).then_some(Exhausted::Pids)

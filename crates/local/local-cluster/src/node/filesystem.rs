@@ -11,8 +11,8 @@ use crate::{
     NODE_BINARY, NODE_HOST_LOOPBACK, NODE_SAVED_IMAGES, NODE_SHARED_IMAGES, NodeDir, NodeSpec,
     REGISTRIES_FILE, Result,
 };
+use isopod_host::cgroups::CGROUP_MOUNT;
 use isopod_host::mounts::Mount;
-use isopod_host::userns::CGROUP_MOUNT;
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, umask};
 use std::fs;

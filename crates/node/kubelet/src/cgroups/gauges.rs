@@ -209,7 +209,9 @@ mod tests {
     fn recreated_cgroup_is_read_again() {
         let groups = Cgroups::detect("", 0, None);
         let name = format!("/isopod-test-gauges-{}", std::process::id());
-        let accounts = |controller: &str| Path::new(super::super::ROOT).join(controller).join(&name[1..]);
+        let accounts = |controller: &str| {
+            Path::new(isopod_host::cgroups::CGROUP_MOUNT).join(controller).join(&name[1..])
+        };
         let dirs: Vec<_> = match groups.is_v2() {
             true => vec![accounts("")],
             false => vec![accounts("memory"), accounts("cpuacct")],

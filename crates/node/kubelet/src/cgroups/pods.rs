@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use isopod_host::cgroups::CGROUP_MOUNT;
 use isopod_host::cgroups::freezer;
 use isopod_kubelet_core::cgroup::{self, Limits};
 use isopod_kubelet_core::huge_pages;
@@ -12,7 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::files::{number, put, remove};
 use super::systemd::UnitChange;
-use super::{CLASSES, Cgroups, Layout, ROOT, slices};
+use super::{CLASSES, Cgroups, Layout, slices};
 use crate::metrics::cgroup_operation;
 
 impl Cgroups {
@@ -78,7 +79,7 @@ impl Cgroups {
     /// The file that freezes a pod; `None` if the node has no cgroups.
     pub(crate) fn freezer(&self, pod: &Pod) -> Option<PathBuf> {
         let (root, file) = match &self.layout {
-            Layout::V1(_) => (Path::new(ROOT).join("freezer"), freezer::CONTROL_V1),
+            Layout::V1(_) => (Path::new(CGROUP_MOUNT).join("freezer"), freezer::CONTROL_V1),
             Layout::V2(root) => (root.clone(), freezer::CONTROL_V2),
             Layout::Unavailable => return None,
         };

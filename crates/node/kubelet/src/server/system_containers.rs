@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use isopod_api::{Value, json};
+use isopod_host::cgroups::{Membership, OWN_MEMBERSHIPS};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 
@@ -29,11 +30,8 @@ pub(super) fn cpu_rate(name: &'static str, now: Timestamp, cpu_nanos: u64) -> u6
 
 /// The cgroup that accounts for a process's memory, from its `/proc/PID/cgroup`.
 fn memory_cgroup(table: &str, is_v2: bool) -> Option<&str> {
-    let wanted = if is_v2 { "" } else { "memory" };
-    table.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        controllers.split(',').any(|controller| controller == wanted).then_some(path)
-    })
+    let membership = if is_v2 { Membership::v2(table) } else { Membership::v1(table, "memory") };
+    membership.map(|membership| membership.path)
 }
 
 /// The cgroup and the stats of each system container.
@@ -44,7 +42,7 @@ pub(super) fn all(
     started: &str,
     now: Timestamp,
 ) -> Vec<(String, Value)> {
-    let table = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    let table = std::fs::read_to_string(OWN_MEMBERSHIPS).unwrap_or_default();
     let own = memory_cgroup(&table, cgroups.is_v2()).map(|path| ("kubelet", path.to_owned(), None));
     let available = cgroups.memory_of_pods().map(|(limit, used)| limit.saturating_sub(used));
     let runtime = runtime.map(|group| ("runtime", group.to_owned(), None));

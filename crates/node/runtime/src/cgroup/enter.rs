@@ -9,7 +9,7 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
 
-use isopod_host::userns::CGROUP_MOUNT;
+use isopod_host::cgroups::CGROUP_MOUNT;
 use libcontainer::oci_spec::runtime::{LinuxDeviceCgroup, LinuxHugepageLimit, LinuxResources};
 use serde::Deserialize;
 

@@ -7,7 +7,7 @@
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use isopod_host::userns::CGROUP_MOUNT;
+use isopod_host::cgroups::CGROUP_MOUNT;
 
 use super::Cgroups;
 

@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 
 use isopod_api::keys::MOUNT_IDENTITIES;
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext, Mount, MountPropagation};
-use isopod_host::userns::CGROUP_MOUNT;
+use isopod_host::cgroups::CGROUP_MOUNT;
 use serde_json::{Value, json};
 
 use super::{CgroupMounts, Input, StagedMount, Staging};

@@ -5,7 +5,7 @@
 
 use super::mounts::set_propagation;
 use anyhow::{Context, Result};
-use isopod_host::cgroups::delegate_cgroup;
+use isopod_host::cgroups::{CGROUP_MOUNT, Membership, OWN_MEMBERSHIPS, delegate_cgroup};
 use isopod_host::mounts::Mount;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
@@ -13,12 +13,10 @@ use nix::unistd::{AccessFlags, access};
 use std::fs;
 use std::path::Path;
 
-const ROOT: &str = "/sys/fs/cgroup";
-
 pub(super) fn prepare() -> Result<()> {
-    let own = fs::read_to_string("/proc/self/cgroup").context("failed to read /proc/self/cgroup")?;
+    let own = fs::read_to_string(OWN_MEMBERSHIPS).context("failed to read /proc/self/cgroup")?;
     // Engines use the host's cgroup namespace on cgroup v1, and with --cgroupns=host.
-    if own.lines().any(|line| !line.ends_with(":/")) {
+    if Membership::all(&own).any(|own| own.path != "/") {
         unshare(CloneFlags::CLONE_NEWCGROUP).context("failed to create a cgroup namespace")?;
     }
     let table = isopod_host::mounts::read().context("failed to read the mount table")?;
@@ -26,7 +24,7 @@ pub(super) fn prepare() -> Result<()> {
     if !foreign.is_empty() {
         // If these are shared volumes, unmounting would propagate to the host.
         set_propagation(Path::new("/sys"), MsFlags::MS_PRIVATE)?;
-        set_propagation(Path::new(ROOT), MsFlags::MS_PRIVATE | MsFlags::MS_REC)?;
+        set_propagation(Path::new(CGROUP_MOUNT), MsFlags::MS_PRIVATE | MsFlags::MS_REC)?;
     }
     for entry in foreign {
         let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
@@ -36,8 +34,8 @@ pub(super) fn prepare() -> Result<()> {
             .with_context(|| format!("failed to mount {} again", entry.point.display()))?;
     }
     // Only cgroup v2 has the file, and not in the host's root, which may have both processes and controllers.
-    if Path::new(ROOT).join("cgroup.type").exists() {
-        delegate_cgroup(Path::new(ROOT))?;
+    if Path::new(CGROUP_MOUNT).join("cgroup.type").exists() {
+        delegate_cgroup(Path::new(CGROUP_MOUNT))?;
     }
     Ok(())
 }
@@ -45,9 +43,11 @@ pub(super) fn prepare() -> Result<()> {
 /// For a container that was not started from the image, such as LXC without systemd: empties its root cgroup if this process
 /// is in it. Pods could have no limits otherwise.
 pub(super) fn leave_root() {
-    let root = Path::new(ROOT);
-    let is_in_root =
-        || fs::read_to_string("/proc/self/cgroup").is_ok_and(|own| own.lines().any(|line| line == "0::/"));
+    let root = Path::new(CGROUP_MOUNT);
+    let is_in_root = || {
+        fs::read_to_string(OWN_MEMBERSHIPS)
+            .is_ok_and(|own| Membership::v2(&own).is_some_and(|own| own.path == "/"))
+    };
     if root.join("cgroup.type").exists()
         && access(&root.join("cgroup.subtree_control"), AccessFlags::W_OK).is_ok()
         && is_in_root()
@@ -60,14 +60,14 @@ pub(super) fn leave_root() {
 /// Whether a mount shows another cgroup than the root of the cgroup namespace, or cannot be written.
 fn needs_remount(entry: &Mount) -> bool {
     ["cgroup", "cgroup2"].contains(&entry.fs_type.as_str())
-        && entry.point.starts_with(ROOT)
+        && entry.point.starts_with(CGROUP_MOUNT)
         && (entry.root != Path::new("/") || entry.is_read_only)
 }
 
 /// The mount options that select the same hierarchy. `own` is the text of `/proc/self/cgroup`.
 fn hierarchy_options(entry: &Mount, own: &str) -> String {
     let is_mounted = |list: &&str| list.split(',').all(|name| entry.has_option(name));
-    match own.lines().filter_map(|line| line.split(':').nth(1)).find(is_mounted) {
+    match Membership::all(own).map(|own| own.controllers).find(is_mounted) {
         Some(name) if name.starts_with("name=") => format!("none,{name}"),
         controllers => controllers.unwrap_or_default().to_owned(),
     }

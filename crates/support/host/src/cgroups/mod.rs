@@ -1,13 +1,19 @@
 //! Prepares a cgroup v2 for children with limits, for a node in a container and for the nodes of a local cluster.
-//! [`freezer`] suspends a cgroup of either version.
+//! [`freezer`] suspends a cgroup of either version, and [`Membership`] says which cgroups a process is in.
 
 #![warn(missing_docs)]
 
 pub mod freezer;
+mod membership;
 pub mod wait;
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
+
+pub use membership::{Membership, OWN_MEMBERSHIPS};
+
+/// Where the host mounts cgroup v2, or the hierarchies of cgroup v1.
+pub const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 
 /// The cgroup v2 leaf for the processes of a cgroup that enables controllers. Container engines put `docker exec` there
 /// too, with PID 1.
@@ -26,7 +32,7 @@ pub struct Error {
 /// The directory of the systemd scope that holds a process with this `/proc/PID/cgroup`, directly or in its [`LEAF`], if
 /// the scope's name has this prefix. `mount` is where cgroup v2 is mounted.
 pub fn scope_of(cgroups: &str, mount: &Path, prefix: &str) -> Option<PathBuf> {
-    let path = mount.join(cgroups.lines().find_map(|line| line.strip_prefix("0::/"))?);
+    let path = mount.join(Membership::v2(cgroups)?.relative_path());
     let scope = if path.ends_with(LEAF) { path.parent()? } else { &path };
     scope.file_name()?.to_str()?.starts_with(prefix).then(|| scope.to_owned())
 }

@@ -8,8 +8,7 @@ use std::path::Path;
 use nix::sys::statfs::{CGROUP2_SUPER_MAGIC, statfs};
 use nix::unistd::{AccessFlags, access};
 
-/// Where a delegated subtree is mounted.
-pub const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
+use crate::cgroups::CGROUP_MOUNT;
 
 /// The controllers that enforce the limits of pods, with the names of those limits.
 const LIMITS: [(&str, &str); 3] = [("cpu", "CPU"), ("memory", "memory"), ("pids", "PID")];

@@ -9,7 +9,7 @@ mod id_map;
 
 use std::sync::OnceLock;
 
-pub use delegation::{CGROUP_MOUNT, Delegation};
+pub use delegation::Delegation;
 pub use id_map::IdMap;
 
 /// The user namespace that the node runs in.
