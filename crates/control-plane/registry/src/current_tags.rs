@@ -1,7 +1,6 @@
-//! `kube-system/isopod-registry-tags`, from which nodes learn whether their build of a tag is current while the registry is
-//! down.
+//! `kube-system/isopod-registry-tags`, with which nodes resolve tags while the registry is down.
 //!
-//! The ConfigMap maps a hash of each tag to the end of its digest, and a tag without an entry has no current build. A push
+//! The ConfigMap maps a hash of each tag to its digest, and a tag without an entry has no current build. A push
 //! writes its entry first. The whole table is derived from the records at each start, so it follows a restore of the store
 //! and a replacement of the registry.
 
@@ -25,12 +24,12 @@ use crate::names::{Digest, Repository};
 use crate::store::{Record, Registry};
 
 const NAME: &str = "isopod-registry-tags";
-/// Of a key and of a value.
-const DIGITS: usize = 16;
-/// The tags that a rebuild keeps. Each push stores the whole ConfigMap, which then has 144 KiB.
-const TAGS_KEPT: usize = 4096;
+/// Of the hash that is a tag's key.
+const KEY_DIGITS: usize = 16;
+/// The tags that a rebuild keeps. Each push stores the whole ConfigMap, which then has 192 KiB.
+const TAGS_KEPT: usize = 2048;
 /// The entries at which pushes cause a rebuild.
-const TAGS_MAX: usize = 5120;
+const TAGS_MAX: usize = 2560;
 /// How long the API server may hold up pushes.
 const API_TIME_MAX: Duration = Duration::from_secs(10);
 /// The least time between two rebuilds, each of which reads all records.
@@ -50,13 +49,10 @@ fn maps(client: kube::Client) -> Api<ConfigMap> {
     Api::namespaced(client, "kube-system")
 }
 
-fn end_of(digest: &str) -> String {
-    digest.get(digest.len().saturating_sub(DIGITS)..).unwrap_or_default().to_owned()
-}
-
-fn key(repository: &str, tag: &str) -> String {
+pub(crate) fn key(repository: &str, tag: &str) -> String {
     let hash = Digest::of(format!("{repository}:{tag}").as_bytes(), None);
-    hash.map(|hash| end_of(&hash.to_string())).unwrap_or_default()
+    let hash = hash.map(|hash| hash.to_string()).unwrap_or_default();
+    hash[hash.len().saturating_sub(KEY_DIGITS)..].to_owned()
 }
 
 impl CurrentTags {
@@ -68,7 +64,7 @@ impl CurrentTags {
         digest: &Digest,
     ) -> Result<(), Error> {
         let Some(client) = self.client.get() else { return Ok(()) };
-        let entry = json!({"data": {key(&repository.to_string(), tag): end_of(&digest.to_string())}});
+        let entry = json!({"data": {key(&repository.to_string(), tag): digest.to_string()}});
         let (maps, params, patch) = (maps(client.clone()), PatchParams::default(), Patch::Merge(entry));
         let patched = timeout(API_TIME_MAX, maps.patch(NAME, &params, &patch)).await;
         let outcome = match patched {
@@ -127,7 +123,7 @@ impl Registry {
                 let mut tags = Vec::from_iter(&record.tags);
                 tags.sort_by_cached_key(|(_, digest)| std::cmp::Reverse(self.pushed_micros(&record, digest)));
                 let entry = |(tag, digest): (&String, &Digest)| {
-                    (key(&repository.to_string(), tag), end_of(&digest.to_string()))
+                    (key(&repository.to_string(), tag), digest.to_string())
                 };
                 Vec::from_iter(tags.into_iter().take(limit).map(entry))
             };
@@ -140,21 +136,23 @@ impl Registry {
     }
 }
 
-/// Whether the registry last had the manifest with `digest` under the tag. A registry that publishes no tags, as that
-/// of an earlier release, is assumed to.
+/// What the registry last published about a tag.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum PublishedTag {
+    /// The digest of its manifest or index.
+    Current(String),
+    /// It was deleted, or is too old for the table.
+    Unlisted,
+    /// The registry publishes no tags, as that of an earlier release.
+    NoTable,
+}
+
+/// Looks a tag up in the ConfigMap.
 ///
 /// # Errors
 /// The request fails.
-pub async fn is_tag_current(
-    client: kube::Client,
-    repository: &str,
-    tag: &str,
-    digest: &str,
-) -> kube::Result<bool> {
-    let Some(map) = maps(client).get_opt(NAME).await? else { return Ok(true) };
-    Ok(is_in(&map.data.unwrap_or_default(), repository, tag, digest))
-}
-
-pub(crate) fn is_in(table: &BTreeMap<String, String>, repository: &str, tag: &str, digest: &str) -> bool {
-    table.get(&key(repository, tag)) == Some(&end_of(digest))
+pub async fn published_tag(client: kube::Client, repository: &str, tag: &str) -> kube::Result<PublishedTag> {
+    let Some(map) = maps(client).get_opt(NAME).await? else { return Ok(PublishedTag::NoTable) };
+    let digest = map.data.unwrap_or_default().remove(&key(repository, tag));
+    Ok(digest.map_or(PublishedTag::Unlisted, PublishedTag::Current))
 }

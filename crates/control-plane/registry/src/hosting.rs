@@ -1,9 +1,10 @@
 //! `kube-public/local-registry-hosting` (KEP-1755), by which Tilt and Skaffold find the registry.
 
 use isopod_client::Api;
+use isopod_client::api_error::has_code;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt;
-use kube::api::{DeleteParams, ObjectMeta, PostParams};
+use kube::api::{DeleteParams, ObjectMeta, Patch, PatchParams, PostParams};
 
 use crate::Address;
 
@@ -11,6 +12,48 @@ const NAME: &str = "local-registry-hosting";
 const KEY: &str = "localRegistryHosting.v1";
 /// The label of a ConfigMap that a server created. Any other belongs to the administrator, and is left alone.
 const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "isopod");
+/// The manager of the one that `isopod cluster create --from` wrote, which servers leave alone too.
+const COPY_MANAGER: &str = "isopod-cluster-create";
+
+/// Corrects the ConfigMap in a copy of a local cluster. The copy's nodes keep the registry's address, while the host may
+/// reach it on another port, and the original on the former one.
+///
+/// # Errors
+/// A request fails.
+pub async fn publish_hosting_of_copy(
+    client: kube::Client,
+    registry: Option<(&Address, u16)>,
+) -> Result<(), kube::Error> {
+    let maps = Api::<ConfigMap>::namespaced(client, "kube-public");
+    let is_own = |map: &ConfigMap| {
+        map.labels()
+            .get(MANAGED_BY.0)
+            .is_some_and(|manager| [MANAGED_BY.1, COPY_MANAGER].contains(&manager.as_str()))
+    };
+    if !maps.get_opt(NAME).await?.is_some_and(|map| is_own(&map)) {
+        return Ok(());
+    }
+    let (manager, text) = match registry {
+        // The server may have deleted it first.
+        None => {
+            return maps
+                .delete(NAME, &DeleteParams::default())
+                .await
+                .map(drop)
+                .or_else(|error| if has_code(&error, 404) { Ok(()) } else { Err(error) });
+        }
+        Some((address, host_port)) if host_port == address.port => {
+            (MANAGED_BY.1, format!("host: \"{address}\"\n"))
+        }
+        Some((address, host_port)) => {
+            let mut host = address.clone();
+            host.port = host_port;
+            (COPY_MANAGER, format!("host: \"{host}\"\nhostFromContainerRuntime: \"{address}\"\n"))
+        }
+    };
+    let patch = serde_json::json!({"metadata": {"labels": {MANAGED_BY.0: manager}}, "data": {KEY: text}});
+    maps.patch(NAME, &PatchParams::default(), &Patch::Merge(patch)).await.map(drop)
+}
 
 /// Writes the ConfigMap, or removes it for `None`.
 ///

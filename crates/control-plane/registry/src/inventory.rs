@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use crate::names::{Digest, Repository};
 use crate::store::{Record, Registry, lock};
-use crate::sweep::Links;
+use crate::sweep::{Links, subject_of};
 
 /// The media types of a container image's configuration.
 const IMAGE_CONFIGS: [&str; 2] =
@@ -177,11 +177,13 @@ impl Registry {
             }
             let all = links.closure([digest]);
             let has_image = is_image(digest) || links.parts.get(digest).into_iter().flatten().any(is_image);
+            // A signature looks like an image, and its subject may be in another repository or registry.
+            let is_signature = tags.iter().any(|tag| subject_of(tag).is_some());
             let entry = Entry {
                 repository: name.clone(),
                 tags,
                 digest: digest.to_string(),
-                kind: if has_image { Kind::Image } else { Kind::Artifact },
+                kind: if has_image && !is_signature { Kind::Image } else { Kind::Artifact },
                 bytes: self.bytes_of(&all),
                 pushed: self.pushed_micros(record, digest) / 1_000_000,
                 is_used: !all.is_disjoint(&named),

@@ -33,8 +33,8 @@ mod uploads;
 
 pub use address::{Address, DEFAULT_ADDRESS, InvalidAddress, Setting};
 pub use backup::link_files;
-pub use current_tags::is_tag_current;
-pub use hosting::publish_hosting;
+pub use current_tags::{PublishedTag, published_tag};
+pub use hosting::{publish_hosting, publish_hosting_of_copy};
 pub use inventory::{Entry, Kind, Pruned, Retention, Target};
 pub use server::{Clients, Listener};
 pub use space::{Usage, usage};

@@ -35,7 +35,7 @@ impl Links {
 }
 
 /// The manifest that a tag such as `sha256-HEX.sig` describes. cosign and clients without the referrers API push these.
-fn subject_of(tag: &str) -> Option<Digest> {
+pub(crate) fn subject_of(tag: &str) -> Option<Digest> {
     tag.split('.').next()?.replacen('-', ":", 1).try_into().ok()
 }
 

@@ -394,10 +394,22 @@ async fn table_of_tags_has_current_builds_and_a_share_for_each_namespace_and_rep
         ));
     }
     let table = client.registry.tag_table(4).unwrap();
-    let listed = pushed
-        .iter()
-        .map(|(repository, tag, digest)| crate::current_tags::is_in(&table, repository, tag, digest));
+    let listed = pushed.iter().map(|(repository, tag, digest)| {
+        table.get(&crate::current_tags::key(repository, tag)) == Some(digest)
+    });
     assert_eq!(Vec::from_iter(listed), [false, true, true, false, false, true, true]);
+}
+
+#[tokio::test]
+async fn signature_without_its_image_is_kept_and_is_not_the_newest_image() {
+    let client = Client::new();
+    client.push("app", "v1", "v1").await;
+    for subject in ["elsewhere", "deleted"] {
+        client.push("app", &(digest(subject).file_name() + ".sig"), &format!("signs {subject}")).await;
+    }
+    client.clock.advance(DAY);
+    let pruned = client.registry.prune(&Retention { last: 1, ..Retention::default() }, false).unwrap();
+    assert_eq!(pruned.entries, []);
 }
 
 /// Needs root.

@@ -4,7 +4,7 @@
 
 use crate::config::Config;
 use crate::control_plane::ControlPlane;
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail};
 use futures::future::BoxFuture;
 use isopod_api::identity::GROUP_NODES;
 use isopod_client::node_certificate::CLIENT_FILE;
@@ -12,7 +12,7 @@ use isopod_client::{Api, Clock, SystemClock};
 use isopod_cri::Reference;
 use isopod_membership::{ImageSettings, Joined, NodeSettings};
 use isopod_pki::{Identity, Leaf, Pki};
-use isopod_registry::{Address, NODE_PREFIX, is_tag_current};
+use isopod_registry::{Address, NODE_PREFIX, PublishedTag, published_tag};
 use isopod_rules::node::{is_fake, is_ready};
 use isopod_runtime::images::{Cluster, Endpoint, Peer, Peers, Sharing, Source};
 use k8s_openapi::api::core::v1::Node;
@@ -118,19 +118,19 @@ impl ClusterImages {
         Ok(Source { built_in: url.map(endpoint).transpose()?, sharing })
     }
 
-    async fn check_tag(&self, image: &Reference, digest: &str) -> Result<()> {
-        let Some(tag) = image.tag.as_deref().filter(|_| image.digest.is_none()) else { return Ok(()) };
-        if self.find(image).await?.built_in.is_some() {
-            let is_current =
-                timeout(API_TIME_MAX, is_tag_current(self.client.clone(), &image.repository, tag, digest))
-                    .await;
-            let unknown = "the API server cannot tell whether the nodes' build is current";
-            ensure!(
-                is_current.context(unknown)?.context(unknown)?,
-                "the nodes have only an older build of the tag, or one that the registry does not list"
-            );
+    async fn resolve_tag(&self, image: &Reference) -> Result<Option<String>> {
+        let Some(tag) = image.tag.as_deref().filter(|_| image.digest.is_none()) else { return Ok(None) };
+        if self.find(image).await?.built_in.is_none() {
+            return Ok(None);
         }
-        Ok(())
+        let published =
+            timeout(API_TIME_MAX, published_tag(self.client.clone(), &image.repository, tag)).await;
+        let unknown = "the API server cannot tell which build is current";
+        match published.context(unknown)?.context(unknown)? {
+            PublishedTag::Current(digest) => Ok(Some(digest)),
+            PublishedTag::Unlisted => bail!("the registry has not listed the tag"),
+            PublishedTag::NoTable => Ok(None),
+        }
     }
 
     async fn find_peers(&self, image: &Reference) -> Result<Peers> {
@@ -148,13 +148,12 @@ fn failed(image: &Reference, error: &anyhow::Error) -> isopod_runtime::Error {
 }
 
 impl Cluster for ClusterImages {
-    fn require_current<'a>(
+    fn current_digest<'a>(
         &'a self,
         image: &'a Reference,
-        digest: &'a str,
-    ) -> BoxFuture<'a, Result<(), isopod_runtime::Error>> {
+    ) -> BoxFuture<'a, Result<Option<String>, isopod_runtime::Error>> {
         Box::pin(async move {
-            self.check_tag(image, digest)
+            self.resolve_tag(image)
                 .await
                 .map_err(|error| isopod_runtime::Error::Registry(format!("{error:#}")))
         })

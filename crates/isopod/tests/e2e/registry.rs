@@ -74,11 +74,16 @@ fn pushed_image_runs_on_every_node_and_comes_back_from_a_backup() -> Result<()> 
     ensure!(status.contains("\nregistry "), "{status}");
 
     // While the registry cannot serve it, a node gets the image from another.
+    let promoted = "localhost:5000/team/app:stable";
+    let promote =
+        format!("copy --src-tls-verify=false --dest-tls-verify=false docker://{image} docker://{promoted}");
+    run_ok(&mut skopeo(&cluster, &host, &promote))?;
     let record = cluster.data_dir().join("registry/repositories/team+app.json");
     let intact = std::fs::read(&record)?;
     until("the server's node has no copy", MINUTE, || cluster.isopod(&["image"], &["rm", image]))?;
     std::fs::write(&record, "damaged")?;
     assert_eq!(version_on(&cluster, "node-1", image)?, "second");
+    assert_eq!(version_on(&cluster, "node-1", promoted)?, "second", "no node has pulled that tag");
     std::fs::write(&record, intact)?;
     // But not a build that a push has replaced.
     let push = |cluster: &Cluster, version| -> Result<String> {
@@ -101,7 +106,7 @@ fn pushed_image_runs_on_every_node_and_comes_back_from_a_backup() -> Result<()> 
     cluster.kubectl(&["run", "stale", "--image-pull-policy=Always", "--image", image])?;
     until("the pull fails", MINUTE, || {
         let events = cluster.kubectl(&["get", "events", "--field-selector=involvedObject.name=stale"])?;
-        ensure!(events.contains("only an older build"), "{events}");
+        ensure!(events.contains("no node offers the tag's current build"), "{events}");
         Ok(())
     })?;
     cluster.kubectl(&["delete", "pod", "stale", "--now"])?;

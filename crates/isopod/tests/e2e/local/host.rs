@@ -59,6 +59,29 @@ fn image_pushed_from_the_host_runs_on_an_agent_and_pods_cannot_push() -> Result<
     ensure!(answer.out == "end\n" && !answer.err.contains("refused"), "{answer:?}");
     machine.refuses("create b --registry", "5000 (stop the cluster or program that has the port")?;
 
+    // Tools push to a copy's own registry.
+    machine.cluster("save a saved")?;
+    for (name, flags) in [("copy", ""), ("moved", " --registry=localhost:5001")] {
+        machine.cluster(&format!("create {name} --from saved --no-wait{flags}"))?;
+        until("the copy names its registry", LIMIT, || {
+            let read = r"get -n=kube-public configmap/local-registry-hosting -o=jsonpath={.data.localRegistryHosting\.v1}";
+            let hosting = machine.kubectl(name, read)?;
+            let host = hosting.split('"').nth(1).unwrap_or_default();
+            ensure!(
+                host != "localhost:5000"
+                    && hosting.contains("Runtime: \"localhost:5000\"") == flags.is_empty(),
+                "{hosting}"
+            );
+            run_ok(machine.command("curl").args([
+                "-sf",
+                "--noproxy",
+                "*",
+                &format!("http://{host}/v2/box/tags/list"),
+            ]))
+        })?;
+        machine.cluster(&format!("delete {name}"))?;
+    }
+
     // The next cluster at this address does not run the builds of the deleted one.
     machine.cluster("delete a")?;
     let kind_file = "kind: Cluster\napiVersion: kind.x-k8s.io/v1alpha4\n";

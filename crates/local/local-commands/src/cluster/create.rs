@@ -122,6 +122,7 @@ impl NewCluster {
         source: Option<save::Source>,
         progress: &Progress,
     ) -> Result<()> {
+        let had_registry = source.as_ref().is_some_and(|source| super::registry::is_in(&source.spec()));
         let restored = source.map(|source| source.restore(cluster, progress)).transpose()?;
         if restored.is_none() {
             spec.nodes.iter().skip(1).try_for_each(|node| running::mark_joining(cluster, &node.name))?;
@@ -136,6 +137,11 @@ impl NewCluster {
             let begin = Instant::now();
             let client = running.start(running.enabled_nodes(), self.wait, progress).await?;
             let client = client.context("the snapshot was saved with too many of its servers stopped")?;
+            if had_registry
+                && let Err(error) = super::registry::announce_copy(client.clone(), &running.spec).await
+            {
+                eprintln!("warning: {}", format_error(&error));
+            }
             if let Some(restored) = restored.filter(|_| !self.wait.no_wait) {
                 restored
                     .wait_for_pods(client, self.wait.timeout.saturating_sub(begin.elapsed()), progress)

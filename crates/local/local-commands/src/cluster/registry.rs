@@ -33,13 +33,35 @@ pub(super) fn set(spec: &mut ClusterSpec, address: Option<&Address>) -> Result<(
     Ok(())
 }
 
+fn address(spec: &ClusterSpec) -> Option<Address> {
+    let mut flags = spec.nodes.iter().flat_map(|node| &node.args);
+    flags.find_map(|flag| flag.strip_prefix(ADDRESS_FLAG)?.parse().ok())
+}
+
+/// Whether a cluster has a registry.
+pub(super) fn is_in(spec: &ClusterSpec) -> bool {
+    address(spec).is_some()
+}
+
+/// Tells tools where the host reaches the registry of a copy, so that they do not push to the original's.
+pub(super) async fn announce_copy(client: kube::Client, spec: &ClusterSpec) -> Result<()> {
+    let address = address(spec);
+    let registry = address.as_ref().and_then(|address| {
+        let port = spec
+            .ports
+            .iter()
+            .find(|port| (port.node_port, port.transport) == (address.port, Transport::Tcp))?;
+        Some((address, port.host.port()))
+    });
+    isopod_registry::publish_hosting_of_copy(client, registry)
+        .await
+        .context("failed to update local-registry-hosting")
+}
+
 /// Removes the tags of the cluster's registry from the images that all clusters share. One cluster after another has its
 /// address, so this belongs where a cluster takes the address and where it is deleted.
 pub(super) fn forget_tags(cluster: &ClusterDir, spec: &ClusterSpec) -> Result<()> {
-    let mut flags = spec.nodes.iter().flat_map(|node| &node.args);
-    let Some(address) = flags.find_map(|flag| flag.strip_prefix(ADDRESS_FLAG)?.parse().ok()) else {
-        return Ok(());
-    };
+    let Some(address) = address(spec) else { return Ok(()) };
     crate::image::local::forget_registry(cluster.state(), &address)
         .context("failed to remove the registry's tags")
 }

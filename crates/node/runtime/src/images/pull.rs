@@ -85,10 +85,15 @@ impl ImageStore {
             // Not if it has answered that the image is missing, or the credentials are wrong.
             (Err(Error::Registry(failure)), Some(cluster)) => {
                 let peers = cluster.peers(&image).await?;
-                let resolved = peers.resolve(self, &image, &registry.access).await;
                 let failed = |why: &dyn std::fmt::Display| Error::Registry(format!("{failure}; {why}"));
-                let resolved = resolved.map_err(|why| failed(&why))?;
-                cluster.require_current(&image, &resolved.0.digest).await.map_err(|why| failed(&why))?;
+                let current = cluster.current_digest(&image).await.map_err(|why| failed(&why))?;
+                let pinned =
+                    current.map(|digest| Reference { tag: None, digest: Some(digest), ..image.clone() });
+                let resolved = peers.resolve(self, pinned.as_ref().unwrap_or(&image), &registry.access).await;
+                let resolved = resolved.map_err(|why| match pinned {
+                    Some(_) => failed(&"no node offers the tag's current build"),
+                    None => failed(&why),
+                })?;
                 (resolved, Some(peers))
             }
             (resolved, Some(cluster)) if sharing == Sharing::First => {

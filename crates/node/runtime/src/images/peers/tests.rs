@@ -124,8 +124,8 @@ struct Node {
 struct Others(String, Vec<Peer>);
 
 impl Cluster for Others {
-    fn require_current<'a>(&'a self, _: &'a Reference, _: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
+    fn current_digest<'a>(&'a self, _: &'a Reference) -> BoxFuture<'a, Result<Option<String>, Error>> {
+        Box::pin(async { Ok(None) })
     }
 
     /// The repository `fallback` is shared as those of the built-in registry are.

@@ -117,12 +117,8 @@ pub trait Cluster: Send + Sync {
     /// The nodes to ask for an image that is shared.
     fn peers<'a>(&'a self, image: &'a Reference) -> BoxFuture<'a, Result<Peers, Error>>;
 
-    /// Fails if the nodes' manifest with this digest may be an old build of the image's tag.
-    fn require_current<'a>(
-        &'a self,
-        image: &'a Reference,
-        digest: &'a str,
-    ) -> BoxFuture<'a, Result<(), Error>>;
+    /// The digest that the image's tag had when its registry was last up, if the cluster keeps track of that.
+    fn current_digest<'a>(&'a self, image: &'a Reference) -> BoxFuture<'a, Result<Option<String>, Error>>;
 }
 
 /// Registry endpoints and proxies.
