@@ -1,10 +1,10 @@
 //! Signs and verifies JSON Web Tokens: compact JWS (RFC 7515), its algorithms (RFC 7518, RFC 8037) and JWKs (RFC 7517).
 //!
 //! ```
-//! use crate::jwt::{Algorithm, Jws, SigningKey};
+//! use isopod_pki::jwt::{Algorithm, Jws, SigningKey};
 //!
 //! let key = SigningKey::from_secret(Algorithm::Hs256, b"secret")?;
-//! let token = crate::jwt::sign(&key, r#"{"alg":"HS256"}"#, r#"{"sub":"ann"}"#)?;
+//! let token = isopod_pki::jwt::sign(&key, r#"{"alg":"HS256"}"#, r#"{"sub":"ann"}"#)?;
 //! let jws = Jws::parse(&token)?;
 //! assert!(jws.verify(key.verifying_key(), Algorithm::Hs256));
 //! assert_eq!(jws.payload()?, br#"{"sub":"ann"}"#);
