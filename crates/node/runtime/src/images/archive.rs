@@ -9,12 +9,14 @@ mod members;
 mod tests;
 
 use std::collections::BTreeSet;
+use std::io::Read;
 use std::path::Path;
 
 use layout::ArchivedImage;
 use members::Archive;
 
-use super::layers::DigestReader;
+use super::digest::DigestReader;
+use super::layers::Keep;
 use super::{ImageConfig, ImageStore, ImportOptions, parse_reference};
 use crate::error::{Context, Error};
 
@@ -104,21 +106,22 @@ fn install(
     }
     let mut seen = BTreeSet::new();
     digests.retain(|name| seen.insert(name.clone()));
-    let chain_ids = config.chain_ids();
-    for (i, (blob, diff_id)) in image.layers.iter().zip(&config.diff_ids).enumerate() {
-        if store.has_layer(&chain_ids[i])? {
-            continue;
+    store.install_layers(&config.chain_ids(), &|stack, i| {
+        let (blob, diff_id) = (&image.layers[i], &config.diff_ids[i]);
+        let stage = |source: &mut (dyn Read + Send)| {
+            store.stage(Keep::Nothing, stack, i, diff_id, source, &|_| Ok(()))
+        };
+        let mut member = archive.member(&blob.path)?;
+        let Some(wanted) = &blob.digest else { return stage(&mut member) };
+        let mut member = DigestReader::new(member);
+        let staged = stage(&mut member);
+        // A wrong digest explains why the layer could not be unpacked.
+        let digest = member.finish().what(|| format!("read {}", blob.path))?;
+        if digest != *wanted {
+            return Err(Error::Invalid(format!("{} has digest {digest}, expected {wanted}", blob.path)));
         }
-        if let Some(wanted) = &blob.digest {
-            let digest = DigestReader::new(archive.member(&blob.path)?)
-                .finish()
-                .what(|| format!("read {}", blob.path))?;
-            if digest != *wanted {
-                return Err(Error::Invalid(format!("{} has digest {digest}, expected {wanted}", blob.path)));
-            }
-        }
-        store.install_layer(&chain_ids[..=i], diff_id, archive.member(&blob.path)?)?;
-    }
+        staged
+    })?;
     let record = store.install_image(&config_bytes, &config, tags.clone(), digests, pinned)?;
     Ok(if tags.is_empty() { vec![record.id] } else { tags })
 }

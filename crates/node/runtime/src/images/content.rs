@@ -12,7 +12,8 @@ use std::path::{Path, PathBuf};
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
 use super::config::{Manifest, check_digest};
-use super::layers::DigestReader;
+use super::digest::DigestReader;
+use super::layers::Keep;
 use super::{DOCUMENT_BYTES_MAX, ImageConfig, ImageStore, Usage, parse_reference};
 use crate::copies::{copy_metadata, copy_tree, open_below};
 use crate::error::{Context, Error};
@@ -118,18 +119,13 @@ impl ImageStore {
         digests.dedup();
         let _busy = self.busy()?;
         let config = ImageConfig::parse(&image.config)?;
-        let chain_ids = config.chain_ids();
-        for (i, (layer, diff_id)) in image.layers.iter().zip(&config.diff_ids).enumerate() {
-            match layer {
-                LayerSource::Blob(path) => {
-                    let blob = File::open(path).what(|| format!("open {}", path.display()))?;
-                    self.install_layer(&chain_ids[..=i], diff_id, std::io::BufReader::new(blob))?;
-                }
-                LayerSource::Unpacked(from) => {
-                    self.install_layer_by(&chain_ids[..=i], |to, lower| copy_layer(from, to, lower.format))?;
-                }
+        self.install_layers(&config.chain_ids(), &|stack, i| match &image.layers[i] {
+            LayerSource::Blob(path) => {
+                let mut blob = File::open(path).what(|| format!("open {}", path.display()))?;
+                self.stage(Keep::Nothing, stack, i, &config.diff_ids[i], &mut blob, &|_| Ok(()))
             }
-        }
+            LayerSource::Unpacked(from) => self.stage_copy(|to, format| copy_layer(from, to, format)),
+        })?;
         self.install_image(&image.config, &config, tags, digests, pinned).map(drop)
     }
 }

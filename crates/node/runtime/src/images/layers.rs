@@ -1,24 +1,36 @@
-//! Installs layers: unpacks into a temporary directory, verifies the digest, then adds the layer to the index.
+//! Installs layers in two steps.
+//!
+//! *Staging* unpacks a layer into a directory that the index does not name, and verifies its diff ID. Several layers are
+//! staged side by side. *Committing* syncs that directory and then adds it to the index, lowest layer first. So nothing
+//! uses a layer that is unverified or not yet durable, and after a crash, garbage collection removes the directory.
+
+#[cfg(test)]
+mod tests;
 
 use std::cell::RefCell;
 use std::fs::File;
-use std::io::Read;
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::io::{self, Read};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
-use sha2::{Digest, Sha256};
+use tempfile::NamedTempFile;
 
-use super::gzip::Members;
 use super::index::{LayerRecord, remove_tree};
-use super::lower::LowerLayers;
-use super::recipe::{Recorded, Recorder};
-use super::unpack::{LAYER_BYTES_MAX, OnFile, unpack};
-use super::zstd::Frames;
-use super::{ImageConfig, ImageRecord, ImageStore, Usage};
+use super::lower::PendingLower;
+use super::pipeline::{self, Admit};
+use super::recipe::{self, Recorded};
+use super::stack::LayerStack;
+use super::unpack::{LAYER_BYTES_MAX, OnFile, Unpacked, unpack_entries};
+use super::{ImageConfig, ImageRecord, ImageStore, Usage, background, durable};
 use crate::error::{Context, Error};
+use crate::layer_format::LayerFormat;
 
 /// Limit on the decompressed stream of a layer. Besides files it has headers, and any data after the last entry.
 const STREAM_BYTES_MAX: u64 = 2 * LAYER_BYTES_MAX;
+/// Layers that one import stages at once, with four threads each.
+const IMPORTED_LAYERS_MAX: usize = 3;
 
 /// What is kept of a layer besides its files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,74 +40,35 @@ pub(super) enum Keep {
     Recipe,
 }
 
-/// A reader that computes the digest of what it reads.
-pub(crate) struct DigestReader<R> {
-    inner: R,
-    hash: Sha256,
+/// The directory of a new layer, which is removed unless the index names it.
+struct LayerDir {
+    number: u64,
+    path: PathBuf,
+    root: File,
+    is_in_index: bool,
 }
 
-impl<R: Read> DigestReader<R> {
-    pub(crate) fn new(inner: R) -> Self {
-        Self { inner, hash: Sha256::new() }
-    }
-
-    /// Reads the rest, and returns the digest of the whole content.
-    pub(crate) fn finish(mut self) -> std::io::Result<String> {
-        let mut buffer = vec![0; 64 * 1024];
-        while self.read(&mut buffer)? > 0 {}
-        Ok(format!("sha256:{:x}", self.hash.finalize()))
-    }
-}
-
-impl<R: Read> Read for DigestReader<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
-        let n = self.inner.read(buffer)?;
-        self.hash.update(&buffer[..n]);
-        Ok(n)
-    }
-}
-
-/// A compression format, detected by its magic bytes.
-enum Compression {
-    None,
-    Gzip,
-    Zstd,
-}
-
-impl Compression {
-    fn of(magic: [u8; 4]) -> Self {
-        match magic {
-            [0x1f, 0x8b, ..] => Self::Gzip,
-            // A zstd frame, or a skippable frame, whose first byte varies.
-            [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => Self::Zstd,
-            _ => Self::None,
+impl Drop for LayerDir {
+    fn drop(&mut self) {
+        if !self.is_in_index
+            && let Err(error) = remove_tree(&self.path)
+        {
+            tracing::warn!(%error, "failed to remove an unused layer, leaving it to garbage collection");
         }
     }
 }
 
-/// Whether a file is compressed.
-pub(crate) fn is_compressed(file: &File) -> std::io::Result<bool> {
-    let mut magic = [0; 4];
-    let n = file.read_at(&mut magic, 0)?;
-    Ok(n == magic.len() && !matches!(Compression::of(magic), Compression::None))
+enum Content {
+    Unpacked(Box<Unpacked>),
+    Copied(Usage),
 }
 
-/// Decompresses a layer blob according to its magic bytes.
-pub(crate) fn decompress<'a>(mut blob: impl Read + 'a) -> Result<Box<dyn Read + 'a>, Error> {
-    let mut magic = [0u8; 4];
-    let mut filled = 0;
-    while filled < magic.len() {
-        match blob.read(&mut magic[filled..]).what(|| "read layer".to_owned())? {
-            0 => break,
-            n => filled += n,
-        }
-    }
-    let blob = std::io::Cursor::new(magic).take(filled as u64).chain(blob);
-    Ok(match Compression::of(magic) {
-        Compression::Gzip => Box::new(Members::new(blob)),
-        Compression::Zstd => Box::new(Frames::new(blob)),
-        Compression::None => Box::new(blob),
-    })
+/// A layer that is ready to be committed. Dropping it removes its files.
+pub(super) struct StagedLayer {
+    content: Content,
+    format: LayerFormat,
+    recipe: Option<NamedTempFile>,
+    dir: LayerDir,
 }
 
 impl ImageStore {
@@ -104,89 +77,156 @@ impl ImageStore {
         Ok(self.index()?.layers.contains_key(chain_id))
     }
 
-    /// Unpacks `blob` as a layer, whose uncompressed content must have the digest `diff_id`. `chain_ids` are those of
+    /// Installs `blob` as a layer, whose uncompressed content must have the digest `diff_id`. `chain_ids` are those of
     /// the layers up to it, the lowest first; the others are installed.
-    pub(crate) fn install_layer(
-        &self,
-        chain_ids: &[String],
-        diff_id: &str,
-        blob: impl Read,
-    ) -> Result<(), Error> {
-        self.install_layer_and(Keep::Nothing, chain_ids, diff_id, blob)
-    }
-
-    /// Like [`install_layer`](Self::install_layer).
-    pub(super) fn install_layer_and(
+    pub(super) fn install_layer(
         &self,
         keep: Keep,
         chain_ids: &[String],
         diff_id: &str,
-        blob: impl Read,
-    ) -> Result<(), Error> {
-        self.install_layer_by(chain_ids, |dir, lower| {
-            let what = || "write the layer's recipe".to_owned();
-            let recorder =
-                (keep == Keep::Recipe).then(|| self.recorder().map(RefCell::new)).transpose().what(what)?;
-            let usage = unpack_verified(dir, diff_id, blob, lower, recorder.as_ref(), STREAM_BYTES_MAX)?;
-            if let Some((recorder, chain_id)) = recorder.zip(chain_ids.last()) {
-                recorder.into_inner().finish(&self.recipe_path(chain_id)).what(what)?;
-            }
-            Ok(usage)
-        })
-    }
-
-    /// Like [`install_layer`](Self::install_layer), where `fill` writes the layer into an empty directory.
-    pub(super) fn install_layer_by(
-        &self,
-        chain_ids: &[String],
-        fill: impl FnOnce(&Path, LowerLayers) -> Result<Usage, Error>,
+        blob: &mut (dyn Read + Send),
     ) -> Result<(), Error> {
         let [below @ .., chain_id] = chain_ids else { return Err(Error::invalid("a layer has no chain id")) };
         if self.has_layer(chain_id)? {
             return Ok(());
         }
-        let lower = self.merged(&self.layer_numbers(below)?, self.format()?);
-        let format = lower.format;
-        let (number, dir) = self.new_layer_dir()?;
-        let outcome = fill(&dir, lower).and_then(|usage| sync(&dir).map(|()| usage));
-        let usage = match outcome {
-            Ok(usage) => usage,
-            Err(e) => {
-                remove_tree(&dir)?;
-                return Err(e);
-            }
+        let stack = LayerStack::new(chain_ids);
+        stack.set_installed(below.len());
+        background::run(|| {
+            self.commit(chain_id, self.stage(keep, &stack, below.len(), diff_id, blob, &|_| Ok(()))?)
+        })
+    }
+
+    /// Installs the missing layers of an image side by side. `stage` gets a layer's position, counted from the lowest.
+    pub(super) fn install_layers(
+        &self,
+        chain_ids: &[String],
+        stage: &(dyn Fn(&LayerStack, usize) -> Result<StagedLayer, Error> + Sync),
+    ) -> Result<(), Error> {
+        let (stack, next, failure) = (LayerStack::new(chain_ids), AtomicUsize::new(0), OnceLock::new());
+        let install = |i: usize| {
+            let staged = (!self.has_layer(&chain_ids[i])?).then(|| stage(&stack, i)).transpose()?;
+            background::wait(stack.installed(i))?;
+            staged.map_or(Ok(()), |staged| self.commit(&chain_ids[i], staged))
         };
-        let lost_race = self.change(|index| {
+        // Layers are taken in order, so one that is waited for has a thread.
+        let work = || {
+            let abandon = stack.abandoned.clone().drop_guard();
+            while let i = next.fetch_add(1, Ordering::Relaxed)
+                && i < chain_ids.len()
+            {
+                match install(i) {
+                    Ok(()) => stack.set_installed(i + 1),
+                    Err(error) => return drop(failure.set(error)),
+                }
+            }
+            abandon.disarm();
+        };
+        std::thread::scope(|scope| {
+            for _ in 1..chain_ids.len().min(IMPORTED_LAYERS_MAX) {
+                let _ = background::spawn(scope, (), |()| work());
+            }
+            background::run(work);
+        });
+        failure.into_inner().map_or(Ok(()), Err)
+    }
+
+    /// Unpacks `blob` as layer `i` of the stack, and verifies that its content has the digest `diff_id`.
+    pub(super) fn stage(
+        &self,
+        keep: Keep,
+        stack: &LayerStack,
+        i: usize,
+        diff_id: &str,
+        blob: &mut (dyn Read + Send),
+        admit: Admit<'_>,
+    ) -> Result<StagedLayer, Error> {
+        let what = || "write the layer's recipe".to_owned();
+        let (format, dir) = (self.format()?, self.new_layer_dir()?);
+        let (store, below) = (self.clone(), stack.clone());
+        let lower = PendingLower::new(format, move || {
+            background::wait(below.installed(i))?;
+            Ok(store.merged(&store.layer_numbers(&below.chain_ids[..i])?, format))
+        });
+        let recorder =
+            (keep == Keep::Recipe).then(|| self.recorder().map(RefCell::new)).transpose().what(what)?;
+        let admit = |bytes| stack.check_wanted().and_then(|()| admit(bytes));
+        let (unpacked, digest) = pipeline::process(blob, STREAM_BYTES_MAX, &admit, |content| {
+            let recorder = recorder.as_ref();
+            let mut content = Recorded(content, recorder);
+            let on_file = recorder.map(|recorder| |path: &Path, size| recorder.borrow_mut().file(path, size));
+            let on_file = on_file.as_ref().map(|on_file| on_file as OnFile<'_>);
+            let unpacked = unpack_entries(&mut content, &dir.path, lower, on_file, LAYER_BYTES_MAX)?;
+            io::copy(&mut content, &mut io::sink()).what(|| "read layer".to_owned())?;
+            Ok(unpacked)
+        })?;
+        if digest != diff_id {
+            return Err(Error::Invalid(format!("layer content has digest {digest}, expected {diff_id}")));
+        }
+        let recipe = recorder.map(|recorder| recorder.into_inner().finish()).transpose().what(what)?;
+        Ok(StagedLayer { content: Content::Unpacked(Box::new(unpacked)), format, recipe, dir })
+    }
+
+    /// Stages a layer that `copy` writes into an empty directory.
+    pub(super) fn stage_copy(
+        &self,
+        copy: impl FnOnce(&Path, LayerFormat) -> Result<Usage, Error>,
+    ) -> Result<StagedLayer, Error> {
+        let (format, dir) = (self.format()?, self.new_layer_dir()?);
+        Ok(StagedLayer { content: Content::Copied(copy(&dir.path, format)?), format, recipe: None, dir })
+    }
+
+    /// Adds a layer to the index. Those below it must be installed.
+    pub(super) fn commit(&self, chain_id: &str, staged: StagedLayer) -> Result<(), Error> {
+        self.commit_after(&durable::sync_tree, chain_id, staged)
+    }
+
+    /// The index must never refer to a layer whose files could be lost in a power failure.
+    fn commit_after(
+        &self,
+        sync: &dyn Fn(&File) -> io::Result<()>,
+        chain_id: &str,
+        staged: StagedLayer,
+    ) -> Result<(), Error> {
+        let StagedLayer { content, format, recipe, mut dir } = staged;
+        let Usage { bytes, inodes } = match content {
+            Content::Unpacked(unpacked) => unpacked.finish()?,
+            Content::Copied(usage) => usage,
+        };
+        sync(&dir.root).what(|| format!("sync {}", dir.path.display()))?;
+        if let Some(file) = recipe {
+            recipe::persist(file, &self.recipe_path(chain_id))
+                .what(|| "write the layer's recipe".to_owned())?;
+        }
+        self.change(|index| {
             if index.layers.contains_key(chain_id) {
-                return Ok(true);
+                return Ok(());
             }
             if index.format != format {
                 return Err(Error::Precondition(
                     "the snapshotter changed while a layer was unpacked".to_owned(),
                 ));
             }
-            let record = LayerRecord { dir: number, bytes: usage.bytes, inodes: usage.inodes };
-            index.layers.insert(chain_id.clone(), record);
-            Ok(false)
-        })?;
-        if lost_race {
-            remove_tree(&dir)?;
-        }
-        Ok(())
+            index.layers.insert(chain_id.to_owned(), LayerRecord { dir: dir.number, bytes, inodes });
+            // A write of the index that fails may still have replaced it.
+            dir.is_in_index = true;
+            Ok(())
+        })
     }
 
-    fn new_layer_dir(&self) -> Result<(u64, PathBuf), Error> {
+    fn new_layer_dir(&self) -> Result<LayerDir, Error> {
         let number = self.change(|index| {
             index.next_dir += 1;
             Ok(index.next_dir)
         })?;
-        let dir = self.layer_path(number);
-        remove_tree(&dir)?;
-        std::fs::create_dir(&dir).what(|| format!("create {}", dir.display()))?;
+        let path = self.layer_path(number);
+        remove_tree(&path)?;
+        std::fs::create_dir(&path).what(|| format!("create {}", path.display()))?;
+        let root = File::open(&path).what(|| format!("open {}", path.display()))?;
         // The root of a container has the mode of its top layer.
-        std::fs::set_permissions(&dir, std::fs::Permissions::from_mode(0o755))
-            .what(|| format!("set the mode of {}", dir.display()))?;
-        Ok((number, dir))
+        root.set_permissions(std::fs::Permissions::from_mode(0o755))
+            .what(|| format!("set the mode of {}", path.display()))?;
+        Ok(LayerDir { number, path, root, is_in_index: false })
     }
 
     /// Adds an image whose layers are installed to the index.
@@ -214,49 +254,5 @@ impl ImageStore {
             index.insert(record.clone());
             Ok(record)
         })
-    }
-}
-
-fn unpack_verified(
-    dir: &Path,
-    diff_id: &str,
-    blob: impl Read,
-    lower: LowerLayers,
-    recorder: Option<&RefCell<Recorder>>,
-    bytes_max: u64,
-) -> Result<Usage, Error> {
-    let mut stream = decompress(blob)?.take(bytes_max + 1);
-    let mut content = DigestReader::new(Recorded(&mut stream, recorder));
-    let on_file = recorder.map(|recorder| |path: &Path, size| recorder.borrow_mut().file(path, size));
-    let unpacked = unpack(&mut content, dir, lower, on_file.as_ref().map(|on_file| on_file as OnFile<'_>))
-        .and_then(|usage| Ok((usage, content.finish().what(|| "read layer".to_owned())?)));
-    if stream.limit() == 0 {
-        return Err(Error::TooLarge(format!("layer decompresses to more than {bytes_max} bytes")));
-    }
-    let (usage, digest) = unpacked?;
-    if digest != diff_id {
-        return Err(Error::Invalid(format!("layer content has digest {digest}, expected {diff_id}")));
-    }
-    Ok(usage)
-}
-
-/// The index must never refer to a layer whose files could be lost in a power failure.
-fn sync(dir: &Path) -> Result<(), Error> {
-    let root = File::open(dir).what(|| format!("open {}", dir.display()))?;
-    nix::unistd::syncfs(&root).what(|| format!("sync {}", dir.display()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn data_after_the_last_entry_counts_towards_the_size_limit() {
-        let (dir, blob) = (tempfile::tempdir().unwrap(), [0; 4096]);
-        let diff_id = DigestReader::new(&blob[..]).finish().unwrap();
-        let unpack =
-            |limit| unpack_verified(dir.path(), &diff_id, &blob[..], LowerLayers::default(), None, limit);
-        unpack(4096).unwrap();
-        assert_eq!(unpack(4095).unwrap_err().to_string(), "layer decompresses to more than 4095 bytes");
     }
 }

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::AT_FDCWD;
 
+use crate::error::Error;
 use crate::layer_format::LayerFormat;
 
 /// Layers, or the same directory in several of them. Nothing changes them once they are unpacked.
@@ -29,6 +30,36 @@ pub(crate) struct LowerEntry {
     pub(crate) metadata: Metadata,
     /// Empty unless it is a directory.
     pub(crate) content: LowerLayers,
+}
+
+/// The layers below one that is being unpacked, which may still be unpacked themselves.
+pub(super) struct PendingLower {
+    pub(super) format: LayerFormat,
+    wait: Box<dyn Fn() -> Result<LowerLayers, Error> + Send>,
+    layers: Option<LowerLayers>,
+}
+
+impl PendingLower {
+    /// `wait` blocks until the layers are installed.
+    pub(super) fn new(
+        format: LayerFormat,
+        wait: impl Fn() -> Result<LowerLayers, Error> + Send + 'static,
+    ) -> Self {
+        Self { format, wait: Box::new(wait), layers: None }
+    }
+
+    /// Waits for the layers.
+    pub(super) fn get(&mut self) -> Result<&LowerLayers, Error> {
+        let layers = self.layers.take().map_or_else(&self.wait, Ok)?;
+        Ok(self.layers.insert(layers))
+    }
+}
+
+#[cfg(any(test, feature = "fuzzing"))]
+impl From<LowerLayers> for PendingLower {
+    fn from(LowerLayers { dirs, format }: LowerLayers) -> Self {
+        Self::new(format, move || Ok(LowerLayers::new(dirs.clone(), format)))
+    }
 }
 
 impl LowerLayers {

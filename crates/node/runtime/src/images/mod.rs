@@ -11,8 +11,12 @@
 //! The nodes of local clusters do so, and keep their containers elsewhere: see [`shared`] and [`saved`].
 
 mod archive;
+mod background;
 mod config;
 mod content;
+mod digest;
+mod download;
+mod durable;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
 mod go_json;
@@ -25,6 +29,7 @@ mod lower;
 mod node;
 mod pack;
 mod peers;
+mod pipeline;
 mod progress;
 mod pull;
 mod recipe;
@@ -32,6 +37,8 @@ mod registry;
 mod registry_files;
 mod saved;
 mod shared;
+mod slots;
+mod stack;
 mod unpack;
 mod users;
 mod zstd;
@@ -71,6 +78,7 @@ pub struct ImageStore {
     root: Arc<PathBuf>,
     /// One lock for each layer that is being pulled.
     layer_locks: KeyedLocks,
+    unpack_slots: slots::UnpackSlots,
     /// What other nodes learn of the pulls in progress.
     turns: peers::PullTurns,
     pulls: progress::Pulls,
@@ -134,6 +142,7 @@ impl ImageStore {
         Self {
             root: Arc::new(root.to_owned()),
             layer_locks: KeyedLocks::default(),
+            unpack_slots: slots::UnpackSlots::default(),
             turns: peers::PullTurns::default(),
             pulls: progress::Pulls::default(),
         }

@@ -6,6 +6,8 @@ use std::path::Path;
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
+use super::digest::DigestReader;
+use super::layers::Keep;
 use super::{ImageConfig, ImageStore, parse_reference};
 use crate::error::{Context, Error};
 
@@ -34,10 +36,7 @@ pub fn pack_binary(store: &ImageStore, path: &Path, options: &PackOptions) -> Re
     let reference = parse_reference(&options.tag)?;
     let busy = store.busy()?;
     let layer = layer(store, path, options)?;
-    let mut content = super::layers::DigestReader::new(&layer);
-    let mut sink = std::io::sink();
-    std::io::copy(&mut content, &mut sink).what(|| "read layer".to_owned())?;
-    let diff_id = content.finish().what(|| "read layer".to_owned())?;
+    let diff_id = DigestReader::new(&layer).finish().what(|| "read layer".to_owned())?;
     let mut config = json!({
         "architecture": match std::env::consts::ARCH { "x86_64" => "amd64", "aarch64" => "arm64", other => other },
         "os": "linux",
@@ -55,7 +54,7 @@ pub fn pack_binary(store: &ImageStore, path: &Path, options: &PackOptions) -> Re
     let config_bytes = serde_json::to_vec(&config).map_err(Error::invalid)?;
     let parsed = ImageConfig::parse(&config_bytes)?;
     std::io::Seek::rewind(&mut &layer).what(|| "read layer".to_owned())?;
-    store.install_layer(&parsed.chain_ids(), &diff_id, &layer)?;
+    store.install_layer(Keep::Nothing, &parsed.chain_ids(), &diff_id, &mut &layer)?;
     // A digest of the image's configuration, in place of a registry's manifest digest.
     let digest = format!("{:x}", Sha256::digest(&config_bytes));
     let digests = vec![format!("{}@sha256:{digest}", reference.name())];

@@ -1,62 +1,25 @@
 //! Pulls images from registries (OCI distribution, Docker schema 2).
 //!
-//! Layers are downloaded in parallel and unpacked bottom-up, since each depends on those below it. Partial downloads
-//! are kept, so that the next pull can resume after a failure. Of the processes that share a store, one downloads a
-//! layer while the others wait. Layers that [other nodes](super::peers) have are taken from there first.
+//! A pull resolves the name to a manifest and a configuration, takes the layers that [other nodes](super::peers) have
+//! from there, and [downloads](super::download) the rest.
 
-use std::fs::{File, TryLockError};
 use std::io::Read;
-use std::os::unix::fs::MetadataExt;
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::future::try_join_all;
 use isopod_cri::Reference;
-use tokio::sync::{Semaphore, watch};
-use tokio::time::Instant;
 
 use super::config::{Descriptor, Manifest};
 use super::layers::Keep;
 use super::peers::{Origin, TargetImage};
-use super::progress::Layers;
 use super::registry::{PartialBlob, Registry, ResolvedImage, Sharing, Source};
-use super::unpack::LAYER_BYTES_MAX;
 use super::{
     Credentials, DOCUMENT_BYTES_MAX, ImageConfig, ImageRecord, ImageStore, Registries, parse_reference,
 };
 use crate::client::blocking;
 use crate::error::{Context, Error};
 
-/// Layers of one image downloaded at once, as containerd does.
-const PARALLEL_LAYERS: usize = 3;
 /// Limit on the layers of an image, since overlayfs limits its mount options to one page.
 const LAYERS_MAX: usize = 250;
-
-/// How long to wait for another process whose download does not grow. Its node may be partitioned or frozen.
-const STALL_TIME_MAX: Duration = Duration::from_secs(15);
-/// How often to look at another process's download. A blocking wait for its lock could not be cancelled.
-const CLAIM_INTERVAL: Duration = Duration::from_millis(50);
-
-/// The file that a layer is downloaded to.
-struct Download {
-    file: File,
-    /// Whether it is the store's partial download, which is locked while it is open, or a temporary file.
-    is_shared: bool,
-}
-
-/// An image that is being pulled.
-struct Pull<'a> {
-    registry: &'a Registry,
-    config: &'a ImageConfig,
-    chain_ids: Vec<String>,
-    keep: Keep,
-    /// Blocks garbage collection of unreferenced layers while any is being unpacked.
-    busy: Arc<File>,
-    downloads: Semaphore,
-    /// The number of installed layers, counted from the lowest.
-    installed: watch::Sender<usize>,
-    progress: Arc<Layers>,
-}
 
 impl ImageStore {
     /// Pulls an image.
@@ -116,20 +79,8 @@ impl ImageStore {
             None => None,
         };
         let origin = cluster.is_some().then(|| Origin::new(image.name(), &documents));
-        let sizes: Vec<_> = manifest.layers.iter().map(|layer| layer.size).collect();
-        let pull = Pull {
-            progress: self.pulls.begin(name, &sizes),
-            registry: &registry,
-            keep: if cluster.is_some() { Keep::Recipe } else { Keep::Nothing },
-            config: &config,
-            chain_ids: config.chain_ids(),
-            busy: busy.clone(),
-            downloads: Semaphore::new(PARALLEL_LAYERS),
-            installed: watch::Sender::new(0),
-        };
-        let layers = manifest.layers.iter().enumerate();
-        try_join_all(layers.map(|(i, layer)| self.pull_layer(&pull, i, layer))).await?;
-        drop(pull);
+        let keep = if cluster.is_some() { Keep::Recipe } else { Keep::Nothing };
+        self.download_layers(name, &registry, &wanted, keep, &busy).await?;
         let digests = vec![format!("{}@{digest}", image.name())];
         // The digest identifies the image. A tag next to it may have moved to another image, and stays there.
         let tags = if image.digest.is_none() { vec![image.canonical()] } else { Vec::new() };
@@ -188,76 +139,13 @@ impl ImageStore {
                 "image configuration has more than {DOCUMENT_BYTES_MAX} bytes"
             )));
         }
-        let mut file = registry.blob(descriptor, PartialBlob::open(self.temporary()?).await?).await?;
+        let partial = PartialBlob::open(Arc::new(self.temporary()?)).await?;
+        let mut file = partial.follower();
+        registry.blob(descriptor, partial).await?;
+        file.rewind();
         let mut bytes = Vec::new();
         file.read_to_end(&mut bytes).what(|| "read the image configuration".to_owned())?;
         Ok(bytes)
-    }
-
-    async fn pull_layer(&self, pull: &Pull<'_>, i: usize, layer: &Descriptor) -> Result<(), Error> {
-        if layer.size > LAYER_BYTES_MAX {
-            return Err(Error::TooLarge(format!("a layer has more than {LAYER_BYTES_MAX} bytes")));
-        }
-        let chain_id = &pull.chain_ids[i];
-        // Another pull may be fetching the same layer. It waits only for lower layers, so this cannot deadlock.
-        let _guard = self.layer_locks.lock(chain_id).await;
-        let (mut blob, (_, received)) = (None, &pull.progress[i]);
-        let download = self.claim_layer(chain_id).await?;
-        if let Some(download) = &download {
-            let _slot = pull.downloads.acquire().await;
-            let file = download.file.try_clone().what(|| "open a partially downloaded blob".to_owned())?;
-            let partial = PartialBlob::open(file).await?.reporting_to(received.clone());
-            blob = Some(pull.registry.blob(layer, partial).await?);
-        }
-        received.set(layer.size);
-        // The sender lives as long as this does.
-        let _ = pull.installed.subscribe().wait_for(|installed| *installed >= i).await;
-        if let Some((blob, download)) = blob.zip(download) {
-            let (store, busy, keep) = (self.clone(), pull.busy.clone(), pull.keep);
-            let (chain_ids, diff_id) = (pull.chain_ids[..=i].to_vec(), pull.config.diff_ids[i].clone());
-            blocking(move || {
-                let outcome = store.install_layer_and(keep, &chain_ids, &diff_id, blob);
-                if download.is_shared {
-                    store.remove_partial(&chain_ids[i])?;
-                }
-                drop((download, busy));
-                outcome
-            })
-            .await?;
-        }
-        pull.installed.send_replace(i + 1);
-        Ok(())
-    }
-
-    /// Waits for another process that downloads the layer. Returns the file to download to, unless the layer is then
-    /// installed.
-    async fn claim_layer(&self, chain_id: &str) -> Result<Option<Download>, Error> {
-        let (mut length, mut since) = (0, Instant::now());
-        while !self.has_layer(chain_id)? {
-            let what = || format!("lock the download of layer {chain_id}");
-            let file = self.partial(chain_id)?;
-            let is_locked = match file.try_lock() {
-                Ok(()) => true,
-                Err(TryLockError::WouldBlock) => false,
-                Err(TryLockError::Error(e)) => return Err(e).what(what),
-            };
-            let found = file.metadata().what(what)?;
-            // The previous holder removes the file when it is done.
-            if is_locked && found.nlink() > 0 {
-                if !self.has_layer(chain_id)? {
-                    return Ok(Some(Download { file, is_shared: true }));
-                }
-                self.remove_partial(chain_id)?;
-                break;
-            }
-            if found.len() != length {
-                (length, since) = (found.len(), Instant::now());
-            } else if since.elapsed() >= STALL_TIME_MAX {
-                return Ok(Some(Download { file: self.temporary()?, is_shared: false }));
-            }
-            tokio::time::sleep(CLAIM_INTERVAL).await;
-        }
-        Ok(None)
     }
 }
 
@@ -276,39 +164,4 @@ fn image_config<'a>(image: &Reference, manifest: &'a Manifest) -> Result<&'a Des
         return Err(Error::TooLarge(format!("{image}: more than {LAYERS_MAX} layers")));
     }
     Ok(config)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::images::LayerRecord;
-
-    const LAYER: &str = "sha256:1234";
-
-    #[tokio::test(start_paused = true)]
-    async fn layer_download_is_waited_for_unless_it_stalls() {
-        let dir = tempfile::tempdir().unwrap();
-        let store = ImageStore::open_for(dir.path(), None).unwrap();
-        let claim = || store.claim_layer(LAYER);
-        let is_shared = |download: Result<Option<Download>, Error>| download.unwrap().map(|d| d.is_shared);
-        let first = claim().await.unwrap().unwrap();
-        assert!(first.is_shared);
-        assert_eq!(is_shared(claim().await), Some(false), "a stalled download is not waited for");
-
-        let slow_then_failed = async move {
-            for length in 1..5 {
-                tokio::time::sleep(STALL_TIME_MAX / 2).await;
-                first.file.set_len(length).unwrap();
-            }
-        };
-        let second = tokio::join!(claim(), slow_then_failed).0.unwrap().unwrap();
-        assert_eq!((second.is_shared, second.file.metadata().unwrap().len()), (true, 4));
-
-        let finished = async {
-            tokio::time::sleep(STALL_TIME_MAX / 2).await;
-            let layer = LayerRecord { dir: 1, bytes: 0, inodes: 0 };
-            store.change(|index| Ok(index.layers.insert(LAYER.to_owned(), layer))).unwrap();
-        };
-        assert_eq!(is_shared(tokio::join!(claim(), finished).0), None);
-    }
 }

@@ -54,10 +54,18 @@ impl Recorder {
         }
     }
 
-    pub(super) fn finish(self, path: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(path.parent().unwrap_or(path))?;
-        Ok(self.records.into_inner()?.finish()?.persist(path).map(drop)?)
+    pub(super) fn finish(self) -> io::Result<NamedTempFile> {
+        self.records.into_inner()?.finish()
     }
+}
+
+/// Gives a finished recipe its name, durably.
+pub(super) fn persist(recipe: NamedTempFile, path: &Path) -> io::Result<()> {
+    let dir = path.parent().unwrap_or(path);
+    std::fs::create_dir_all(dir)?;
+    recipe.as_file().sync_all()?;
+    recipe.persist(path)?;
+    File::open(dir)?.sync_all()
 }
 
 /// Shows a recorder what is read from a stream.
@@ -119,7 +127,8 @@ fn open_file(layer: &File, path: &OsStr) -> io::Result<File> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::images::layers::{DigestReader, Keep};
+    use crate::images::digest::DigestReader;
+    use crate::images::layers::Keep;
     use tar::EntryType::{self, Directory, Link, Regular, Symlink};
 
     /// The stream of these entries, the same as it is rebuilt, and the size of its recipe.
@@ -140,7 +149,7 @@ mod tests {
         let stream = [builder.into_inner().unwrap(), b"after the end".to_vec()].concat();
         let (root, id) = (tempfile::tempdir().unwrap(), DigestReader::new(&stream[..]).finish().unwrap());
         let store = ImageStore::open_for(root.path(), None).unwrap();
-        store.install_layer_and(Keep::Recipe, std::slice::from_ref(&id), &id, &stream[..]).unwrap();
+        store.install_layer(Keep::Recipe, std::slice::from_ref(&id), &id, &mut &stream[..]).unwrap();
         let (recipe, mut rebuilt) = (store.recipe_path(&id), Vec::new());
         let done =
             rebuild(File::open(&recipe).unwrap(), &File::open(store.layer_path(1)).unwrap(), &mut rebuilt);

@@ -6,6 +6,7 @@
 //! user namespace, and an owner outside its ID mapping is an error.
 
 mod directories;
+mod files;
 #[cfg(any(test, feature = "fuzzing"))]
 pub(super) mod fuzz;
 mod header;
@@ -18,7 +19,7 @@ mod tests;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::Read;
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -27,14 +28,15 @@ use nix::sys::stat::{FchmodatFlags, Mode, SFlag, fchmodat, mkdirat, mknodat};
 use nix::unistd::{linkat, symlinkat};
 
 use super::Usage;
-use super::lower::LowerLayers;
+use super::lower::PendingLower;
 use crate::copies::copy_file;
 use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
 use directories::{Directories, resolve};
+use files::{SMALL_BYTES_MAX, SmallFile, SmallFiles, in_entry};
 use header::{Header, Kind};
-use meta::{Meta, own, set_attributes, set_owner_and_time};
-use names::{clear, is_dir, make_opaque, whiteout};
+use meta::{Meta, allowed_attributes, own, set_attributes, set_owner_and_time, set_times};
+use names::{OPAQUE_MARK, clear, is_dir, make_opaque, whiteout};
 use reader::Reader;
 
 /// Limit on the files in a layer, since inodes are a shared resource of the node.
@@ -47,46 +49,53 @@ pub(crate) const LAYER_BYTES_MAX: u64 = 128 << 30;
 /// Is called with the path and the size of each file whose content comes next in the stream, as it is.
 pub(super) type OnFile<'a> = &'a dyn Fn(&Path, u64) -> std::io::Result<()>;
 
-/// Unpacks the tar stream into `dir`, which exists and is empty. `lower` are the layers below it.
-pub(super) fn unpack(
-    stream: impl Read,
-    dir: &Path,
-    lower: LowerLayers,
-    on_file: Option<OnFile<'_>>,
-) -> Result<Usage, Error> {
-    unpack_within(stream, dir, lower, on_file, LAYER_BYTES_MAX)
+/// A layer that lacks only the metadata that its directories take from the lower layers.
+pub(super) struct Unpacked {
+    directories: Directories,
+    usage: Usage,
 }
 
-fn unpack_within(
+impl Unpacked {
+    /// Completes the layer. This may wait for the lower layers.
+    pub(super) fn finish(mut self) -> Result<Usage, Error> {
+        self.directories.inherit()?;
+        self.directories.restore_times()?;
+        Ok(self.usage)
+    }
+}
+
+/// Unpacks the tar stream into `dir`, which exists and is empty. `lower` are the layers below it, which are waited for
+/// only if an entry needs them. `bytes_max` limits the size of all files.
+pub(super) fn unpack_entries(
     stream: impl Read,
     dir: &Path,
-    lower: LowerLayers,
+    lower: PendingLower,
     on_file: Option<OnFile<'_>>,
     bytes_max: u64,
-) -> Result<Usage, Error> {
+) -> Result<Unpacked, Error> {
     let root = File::open(dir).what(|| format!("open {}", dir.display()))?;
-    let format = lower.format;
-    let directories = Directories::new(root, lower);
-    let mut unpacker = Unpacker { directories, format, usage: Usage::default(), bytes_max };
-    let mut reader = Reader::new(stream);
-    while let Some(entry) = reader.next_entry()? {
-        unpacker.usage.inodes += 1;
-        if unpacker.usage.inodes + unpacker.directories.implied > ENTRIES_MAX {
-            return Err(Error::TooLarge(format!("layer has more than {ENTRIES_MAX} entries")));
+    let (format, mut reader) = (lower.format, Reader::new(stream));
+    std::thread::scope(|scope| {
+        let (directories, small_files) = (Directories::new(root, lower), SmallFiles::new(scope));
+        let mut unpacker = Unpacker { directories, small_files, format, usage: Usage::default(), bytes_max };
+        while let Some(entry) = reader.next_entry()? {
+            unpacker.usage.inodes += 1;
+            if unpacker.usage.inodes + unpacker.directories.implied > ENTRIES_MAX {
+                return Err(Error::TooLarge(format!("layer has more than {ENTRIES_MAX} entries")));
+            }
+            let path = clean(&entry.name);
+            let is_file = entry.kind == Kind::File
+                && path.file_name().is_some_and(|name| !name.as_bytes().starts_with(b".wh."));
+            if let Some(on_file) = on_file.filter(|_| is_file && !reader.is_sparse()) {
+                on_file(&path, entry.stored_bytes()?).what(|| "write the layer's recipe".to_owned())?;
+            }
+            unpacker.entry(&entry, &mut reader, &path).map_err(|error| in_entry(&path, error))?;
+            unpacker.small_files.dispatch()?;
         }
-        let path = clean(&entry.name);
-        let is_file = entry.kind == Kind::File
-            && path.file_name().is_some_and(|name| !name.as_bytes().starts_with(b".wh."));
-        if let Some(on_file) = on_file.filter(|_| is_file && !reader.is_sparse()) {
-            on_file(&path, entry.stored_bytes()?).what(|| "write the layer's recipe".to_owned())?;
-        }
-        unpacker.entry(&entry, &mut reader, &path).map_err(|e| match e {
-            Error::TooLarge(message) => Error::TooLarge(message),
-            e => Error::Invalid(format!("layer entry {}: {e}", path.display())),
-        })?;
-    }
-    unpacker.directories.restore_times()?;
-    Ok(unpacker.usage)
+        unpacker.small_files.finish()?;
+        unpacker.directories.restore_times()?;
+        Ok(Unpacked { directories: unpacker.directories, usage: unpacker.usage })
+    })
 }
 
 /// The path relative to the root, without `.` and `..`. As for containerd, the root is its own parent.
@@ -94,14 +103,15 @@ fn clean(bytes: &[u8]) -> PathBuf {
     resolve(Path::new(""), Path::new(OsStr::from_bytes(bytes)))
 }
 
-struct Unpacker {
+struct Unpacker<'scope> {
     directories: Directories,
+    small_files: SmallFiles<'scope>,
     format: LayerFormat,
     usage: Usage,
     bytes_max: u64,
 }
 
-impl Unpacker {
+impl Unpacker<'_> {
     fn entry(&mut self, entry: &Header, reader: &mut Reader<impl Read>, path: &Path) -> Result<(), Error> {
         if entry.kind == Kind::PaxGlobal {
             return Ok(());
@@ -114,11 +124,14 @@ impl Unpacker {
         let dir = self.directories.get(path.parent().unwrap_or(Path::new("")))?;
         let dir = dir.as_fd();
         if let Some(hidden) = name.as_bytes().strip_prefix(b".wh.") {
+            // This directory, or the one that is named, may become opaque.
+            let changed = if hidden == OPAQUE_MARK { b"." } else { hidden };
+            self.directories.before_change(dir, OsStr::from_bytes(changed))?;
             return whiteout(dir, hidden, self.format);
         }
         match entry.kind {
             Kind::Directory => self.make_dir(dir, &name, path, entry, &meta),
-            Kind::File => self.make_file(dir, &name, entry, reader, &meta),
+            Kind::File => self.make_file(dir, &name, path, entry, reader, meta),
             Kind::Symlink => {
                 let target = link_target(entry)?;
                 self.clear(dir, &name)?;
@@ -135,7 +148,7 @@ impl Unpacker {
                     return Ok(());
                 }
                 // A skipped device still replaces what the lower layers have.
-                match self.directories.lower.find(path).what(|| "read the lower layers".to_owned())? {
+                match self.directories.lower.get()?.find(path).what(|| "read the lower layers".to_owned())? {
                     Some(_) => whiteout(dir, name.as_bytes(), self.format),
                     None => Ok(()),
                 }
@@ -146,6 +159,7 @@ impl Unpacker {
 
     /// Removes what an earlier entry of the same layer left at this name.
     fn clear(&mut self, dir: BorrowedFd<'_>, name: &OsStr) -> Result<(), Error> {
+        self.directories.before_change(dir, name)?;
         if clear(dir, name)? {
             self.directories.forget();
         }
@@ -162,7 +176,7 @@ impl Unpacker {
     ) -> Result<(), Error> {
         match mkdirat(dir, name, Mode::from_bits_truncate(0o700)) {
             Ok(()) => {}
-            Err(nix::Error::EEXIST) if is_dir(dir, name) => {}
+            Err(nix::Error::EEXIST) if is_dir(dir, name) => self.directories.inherit()?,
             Err(nix::Error::EEXIST) => {
                 let is_hidden = self.format.is_whiteout(dir, name);
                 self.clear(dir, name)?;
@@ -187,26 +201,42 @@ impl Unpacker {
         &mut self,
         dir: BorrowedFd<'_>,
         name: &OsStr,
+        path: &Path,
         entry: &Header,
         reader: &mut Reader<impl Read>,
-        meta: &Meta,
+        meta: Meta,
     ) -> Result<(), Error> {
-        self.clear(dir, name)?;
-        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-        let fd =
-            openat(dir, name, flags, Mode::from_bits_truncate(0o600)).what(|| "create file".to_owned())?;
-        let mut file = File::from(fd);
         // What a sparse file unpacks to counts, not what it takes in the archive.
         let size = entry.stored_bytes()?;
         if size > self.bytes_max - self.usage.bytes {
             return Err(Error::TooLarge(format!("layer has more than {} bytes", self.bytes_max)));
         }
-        reader.copy_to(entry, &mut file)?;
         self.usage.bytes += size;
-        let fd = OwnedFd::from(file);
-        own(&fd, meta)?;
-        set_attributes(&fd, entry, self.format)?;
-        nix::sys::stat::futimens(&fd, &meta.mtime, &meta.mtime).what(|| "set times".to_owned())
+        let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
+        // The set-ID bits wait for the owner. No other user can enter the store meanwhile.
+        let create = || openat(dir, name, flags, meta.mode & (Mode::S_IRWXU | Mode::S_IRWXG | Mode::S_IRWXO));
+        let mut created = create();
+        if matches!(created, Err(nix::Error::EEXIST)) {
+            self.clear(dir, name)?;
+            created = create();
+        }
+        let file = File::from(created.what(|| "create file".to_owned())?);
+        if size <= SMALL_BYTES_MAX
+            && !reader.is_sparse()
+            && allowed_attributes(entry, self.format).next().is_none()
+        {
+            self.small_files.push(SmallFile {
+                file,
+                path: path.to_owned(),
+                meta,
+                content: reader.content()?,
+            });
+            return Ok(());
+        }
+        reader.copy_to(entry, &file)?;
+        own(&file, &meta)?;
+        set_attributes(&file, entry, self.format)?;
+        set_times(&file, &meta)
     }
 
     fn make_hard_link(&mut self, dir: BorrowedFd<'_>, name: &OsStr, target: &Path) -> Result<(), Error> {
@@ -227,7 +257,7 @@ impl Unpacker {
     /// Copies a file up from the lower layers, as overlayfs does for a new hard link. Returns whether it exists.
     fn copy_up(&mut self, path: &Path, dir: BorrowedFd<'_>, name: &OsStr) -> Result<bool, Error> {
         let what = || format!("copy {} from a lower layer", path.display());
-        let found = self.directories.lower.find(path).what(what)?;
+        let found = self.directories.lower.get()?.find(path).what(what)?;
         let Some((source, metadata)) = found.filter(|(_, metadata)| !metadata.is_dir()) else {
             return Ok(false);
         };

@@ -204,10 +204,9 @@ async fn concurrent_pulls_download_each_layer_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn zstd_layers_can_be_pulled() {
-    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
     let (node, parts) = (node(Registries::default()).await, image_blobs());
     let registry = registry(&parts).await;
-    let second = compress_to_vec(parts.second.as_slice(), CompressionLevel::Fastest);
+    let second = zstd::encode_all(parts.second.as_slice(), 1).unwrap();
     registry.blob(&second);
     registry.tag("zstd", &manifest(&parts.config, &[("tar+gzip", &parts.first), ("tar+zstd", &second)]));
     pull(&node, &format!("{}/app:zstd", registry.address), "secret").await.unwrap();

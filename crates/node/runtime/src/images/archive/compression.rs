@@ -9,7 +9,7 @@ use bzip2::bufread::MultiBzDecoder;
 use lz4_flex::frame::FrameDecoder;
 
 use crate::error::{Context, Error};
-use crate::images::layers::{decompress, is_compressed};
+use crate::images::pipeline::{decompress, is_compressed};
 
 /// The content of an archive; `None` if it is not compressed.
 pub(super) fn decompressed<'a>(file: &'a File, path: &Path) -> Result<Option<Box<dyn Read + 'a>>, Error> {
@@ -29,7 +29,7 @@ pub(super) fn decompressed<'a>(file: &'a File, path: &Path) -> Result<Option<Box
             "{} is compressed with xz: only gzip, zstd, bzip2 and LZ4 are read",
             path.display()
         ))),
-        _ if is_compressed(file).what(what)? => decompress(file).map(Some),
+        _ if is_compressed(file).what(what)? => Ok(Some(decompress(file)?)),
         _ => Ok(None),
     }
 }

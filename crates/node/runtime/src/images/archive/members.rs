@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{BufReader, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
@@ -19,6 +19,9 @@ const HEADERS_BYTES_MAX: usize = 64 << 20;
 
 /// Limit on the decompressed size of an archive, which may hold several images.
 const ARCHIVE_BYTES_MAX: u64 = 512 << 30;
+
+/// How much of a compressed archive is decompressed and written at once.
+const COPY_BYTES: usize = 256 << 10;
 
 /// A tar file consists of blocks of this size, and ends with an empty one.
 const BLOCK_BYTES: u64 = 512;
@@ -47,7 +50,8 @@ impl Archive {
         let plain = match decompressed(&file, path)? {
             Some(content) => {
                 let mut plain = store.temporary()?;
-                let bytes = std::io::copy(&mut content.take(ARCHIVE_BYTES_MAX + 1), &mut plain).what(what)?;
+                let mut content = BufReader::with_capacity(COPY_BYTES, content.take(ARCHIVE_BYTES_MAX + 1));
+                let bytes = std::io::copy(&mut content, &mut plain).what(what)?;
                 if bytes > ARCHIVE_BYTES_MAX {
                     let message =
                         format!("{} unpacks to more than {ARCHIVE_BYTES_MAX} bytes", path.display());

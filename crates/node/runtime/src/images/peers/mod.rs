@@ -26,6 +26,7 @@ use isopod_http_connection::client::{Client, Request, Response, Settings, Url};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::io::{StreamReader, SyncIoBridge};
+use tokio_util::sync::CancellationToken;
 
 use origins::Proof;
 pub(super) use origins::{Access, Origin};
@@ -216,25 +217,26 @@ impl Peers {
         chain_ids: &[String],
         busy: &Arc<File>,
     ) -> Result<(), Error> {
+        // If the pull is dropped, the layer is cut short and therefore removed.
+        let dropped = CancellationToken::new();
+        let _guard = dropped.clone().drop_guard();
         for (i, (chain_id, layer)) in chain_ids.iter().zip(wanted.layers).enumerate() {
             if store.has_layer(chain_id)? {
                 continue;
             }
+            // The transfer has a minimum rate, so it may take a reserved slot.
+            let slot = store.unpack_slots.early_or_after(async {}).await;
             let query = [("repository", wanted.repository.as_str()), ("id", &wanted.id), ("layer", chain_id)];
             let response =
                 self.get(peer, "layer", &query).await.map_err(|error| Error::Registry(error.to_string()))?;
             let bytes_max = layer.size.saturating_mul(COMPRESSION_MAX).saturating_add(LAYER_SLACK_BYTES);
-            let tar = SyncIoBridge::new(StreamReader::new(paced(response, bytes_max).boxed()));
+            let body = paced(response, bytes_max).take_until(dropped.clone().cancelled_owned());
+            let mut tar = SyncIoBridge::new(StreamReader::new(body.fuse().boxed()));
             let (store, busy) = (store.clone(), busy.clone());
             let (chain_ids, diff_id) = (chain_ids[..=i].to_vec(), wanted.config.diff_ids[i].clone());
             blocking(move || {
-                let _busy = busy;
-                store.install_layer_and(
-                    Keep::Recipe,
-                    &chain_ids,
-                    &diff_id,
-                    io::BufReader::with_capacity(1 << 16, tar),
-                )
+                let _held = (busy, slot);
+                store.install_layer(Keep::Recipe, &chain_ids, &diff_id, &mut tar)
             })
             .await?;
         }

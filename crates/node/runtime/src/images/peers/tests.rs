@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::images::layers::DigestReader;
+use crate::images::digest::DigestReader;
 use crate::images::{Cluster, Credentials, Endpoint, ImageRecord, Registries, Sharing, Source};
 
 /// `user:password`.

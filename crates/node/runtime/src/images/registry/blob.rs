@@ -1,6 +1,6 @@
 //! Blob downloads. Blobs can be many gigabytes, so an interrupted transfer is resumed.
 
-use std::io::{Read, Seek, SeekFrom, Write};
+use std::io::Write;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -8,15 +8,11 @@ use flate2::write::MultiGzDecoder;
 use http::header::CONTENT_RANGE;
 use http::{Method, StatusCode};
 use isopod_http_connection::client::{Response, is_gzipped};
-use sha2::{Digest, Sha256};
-use tokio::io::{AsyncSeekExt, AsyncWriteExt};
 
 use super::host::Host;
-use super::{Failure, Failures, Kind, Registry, retry};
-use crate::client::blocking;
-use crate::error::{Context, Error};
+use super::{Failure, Failures, Kind, PartialBlob, Registry, retry};
+use crate::error::Error;
 use crate::images::config::Descriptor;
-use crate::images::progress::Received;
 
 /// Limit on the transfers of one blob from one host; each may make progress and be interrupted again.
 const TRANSFERS_MAX: u32 = 100;
@@ -27,85 +23,24 @@ const ENCODED_PIECE_BYTES: usize = 1024;
 /// What is made of `Content-Encoding: gzip`. Some servers compress every response, and others only say so of a layer
 /// that is a gzip file.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Encoding {
+pub(super) enum Encoding {
     NotSeen,
     Ignored,
     /// Ignoring it did not give the blob.
     Decoded,
 }
 
-/// A partially downloaded blob.
-pub(in crate::images) struct PartialBlob {
-    file: tokio::fs::File,
-    hash: Sha256,
-    pub(super) length: u64,
-    encoding: Encoding,
-    received: Received,
-}
-
-impl PartialBlob {
-    /// Resumes from a file with the bytes downloaded so far.
-    pub(in crate::images) async fn open(mut file: std::fs::File) -> Result<Self, Error> {
-        blocking(move || {
-            let what = || "read a partially downloaded blob".to_owned();
-            file.seek(SeekFrom::Start(0)).what(what)?;
-            let (mut hash, mut length, mut buffer) = (Sha256::new(), 0, vec![0; 64 * 1024]);
-            loop {
-                let n = file.read(&mut buffer).what(what)?;
-                if n == 0 {
-                    let file = tokio::fs::File::from_std(file);
-                    return Ok(Self {
-                        file,
-                        hash,
-                        length,
-                        encoding: Encoding::NotSeen,
-                        received: Received::default(),
-                    });
-                }
-                hash.update(&buffer[..n]);
-                length += n as u64;
-            }
-        })
-        .await
-    }
-
-    /// Keeps `received` at the blob's length.
-    pub(in crate::images) fn reporting_to(self, received: Received) -> Self {
-        received.set(self.length);
-        Self { received, ..self }
-    }
-
-    async fn write(&mut self, chunk: &Bytes) -> std::io::Result<()> {
-        self.file.write_all(chunk).await?;
-        self.hash.update(chunk);
-        self.length += chunk.len() as u64;
-        self.received.set(self.length);
-        Ok(())
-    }
-
-    async fn clear(&mut self) -> std::io::Result<()> {
-        self.file.set_len(0).await?;
-        self.file.seek(SeekFrom::Start(0)).await?;
-        (self.hash, self.length) = (Sha256::new(), 0);
-        Ok(())
-    }
-}
-
 impl Registry {
-    /// Downloads a blob, verifying its size and digest. Returns the file, positioned at its start.
+    /// Downloads a blob, verifying its size and digest.
     pub(in crate::images) async fn blob(
         &self,
         descriptor: &Descriptor,
         mut partial: PartialBlob,
-    ) -> Result<std::fs::File, Error> {
+    ) -> Result<(), Error> {
         let mut failures = Failures::default();
         for (host, is_last) in self.hosts(false) {
             match host.blob(descriptor, &mut partial, is_last).await {
-                Ok(()) => {
-                    let mut file = partial.file.into_std().await;
-                    file.seek(SeekFrom::Start(0)).what(|| "read a blob".to_owned())?;
-                    return Ok(file);
-                }
+                Ok(()) => return Ok(()),
                 Err(failure) => failures.add(failure),
             }
         }
@@ -122,35 +57,32 @@ impl Host {
     ) -> Result<(), Failure> {
         let failed = |e: std::io::Error| self.failure(Kind::Local, format!("failed to store a blob: {e}"));
         let (mut fruitless, mut was_restarted) = (0, false);
-        partial.encoding = Encoding::NotSeen;
+        let mut encoding = Encoding::NotSeen;
         for _ in 0..TRANSFERS_MAX {
             let before = partial.length;
             let outcome = match before == descriptor.size {
                 true => Ok(()),
-                false => self.receive(descriptor, partial, is_last).await,
+                false => self.receive(descriptor, partial, &mut encoding, is_last).await,
             };
-            partial.file.flush().await.map_err(failed)?;
+            partial.flush().await.map_err(failed)?;
             let is_whole = outcome.as_ref().err().is_none_or(|failure| failure.kind == Kind::TooLarge);
             let failure = match outcome {
-                Ok(()) if partial.length == descriptor.size => {
-                    let digest = format!("sha256:{:x}", partial.hash.clone().finalize());
-                    if digest == descriptor.digest {
-                        return Ok(());
-                    }
-                    self.failure(Kind::Corrupt, format!("the blob has digest {digest}"))
-                }
+                Ok(()) if partial.length == descriptor.size => match partial.verify(&descriptor.digest) {
+                    Ok(()) => return Ok(()),
+                    Err(digest) => self.failure(Kind::Corrupt, format!("the blob has digest {digest}")),
+                },
                 Ok(()) => self.failure(Kind::Unreachable, "the blob is truncated"),
                 Err(failure) => failure,
             };
             match failure.kind {
-                _ if is_whole && partial.encoding == Encoding::Ignored => {
-                    partial.encoding = Encoding::Decoded;
-                    partial.clear().await.map_err(failed)?;
+                _ if is_whole && encoding == Encoding::Ignored => {
+                    encoding = Encoding::Decoded;
+                    partial.clear().map_err(failed)?;
                 }
                 // Bytes from earlier transfers, possibly from another host, may be at fault, or this host does not
                 // support ranges.
                 Kind::Corrupt | Kind::NoSuchRange | Kind::TooLarge => {
-                    partial.clear().await.map_err(failed)?;
+                    partial.clear().map_err(failed)?;
                     if before == 0 || std::mem::replace(&mut was_restarted, true) {
                         return Err(failure);
                     }
@@ -178,12 +110,13 @@ impl Host {
         &self,
         descriptor: &Descriptor,
         partial: &mut PartialBlob,
+        encoding: &mut Encoding,
         is_last: bool,
     ) -> Result<(), Failure> {
         let path = format!("blobs/{}", descriptor.digest);
-        let from = if partial.encoding == Encoding::Decoded { 0 } else { partial.length };
+        let from = if *encoding == Encoding::Decoded { 0 } else { partial.length };
         let response = self.fetch(Method::GET, &path, "*/*", from, is_last).await?;
-        self.append(response, descriptor.size, partial).await
+        self.append(response, descriptor.size, partial, encoding).await
     }
 
     /// Adds the new bytes of a response to a blob of at most `size` bytes.
@@ -192,13 +125,14 @@ impl Host {
         mut response: Response,
         size: u64,
         partial: &mut PartialBlob,
+        encoding: &mut Encoding,
     ) -> Result<(), Failure> {
         let mut known = partial.length - self.start(&response, partial.length)?;
         let is_encoded = is_gzipped(&response.headers);
-        if is_encoded && partial.encoding == Encoding::NotSeen {
-            partial.encoding = Encoding::Ignored;
+        if is_encoded && *encoding == Encoding::NotSeen {
+            *encoding = Encoding::Ignored;
         }
-        let is_decoded = is_encoded && partial.encoding == Encoding::Decoded;
+        let is_decoded = is_encoded && *encoding == Encoding::Decoded;
         let mut decoder = is_decoded.then(|| MultiGzDecoder::new(Vec::new()));
         let mut received = 0;
         while let Some(chunk) = response.chunk().await.map_err(|e| self.unreachable(&e))? {

@@ -17,6 +17,7 @@ use isopod_http_connection::client::Response;
 use tokio::runtime::{Builder, Runtime};
 
 use super::auth::{Challenge, Secret, token_request};
+use super::blob::Encoding;
 use super::{Credentials, Endpoint, Host, PartialBlob, Proxies, retry};
 
 const STATUSES: [u16; 7] = [200, 206, 401, 404, 416, 429, 503];
@@ -59,8 +60,8 @@ pub(in crate::images) fn is_accepted(data: &[u8]) -> bool {
         }
         let mut file = tempfile::tempfile().expect("a temporary file");
         file.write_all(downloaded).expect("a file grows");
-        let mut partial = PartialBlob::open(file).await.expect("a readable file");
-        let appended = HOST.append(response(), size, &mut partial).await;
+        let mut partial = PartialBlob::open(file.into()).await.expect("a readable file");
+        let appended = HOST.append(response(), size, &mut partial, &mut Encoding::NotSeen).await;
         assert!(partial.length <= size.max(downloaded.len() as u64), "a blob is larger than its descriptor");
         token.is_ok() && appended.is_ok()
     })

@@ -13,6 +13,7 @@ pub(super) mod fuzz;
 mod host;
 mod host_loopback;
 mod https_fallback;
+mod partial;
 mod retry;
 #[cfg(test)]
 mod tests;
@@ -23,10 +24,10 @@ use isopod_cri::Reference;
 use sha2::{Digest, Sha256};
 
 pub use auth::Credentials;
-pub(super) use blob::PartialBlob;
 pub use endpoint::{Cluster, Endpoint, Endpoints, Registries, Sharing, Source};
 use host::Host;
 pub use isopod_http_connection::client::Proxies;
+pub(super) use partial::{Follower, PartialBlob};
 
 use super::config::{Manifest, check_digest};
 use super::peers::Access;

@@ -1,53 +1,72 @@
 //! Opens the directories of a layer, always confined to the layer's root.
 //!
 //! Parent directories that have no entry in the layer copy their metadata from the lower layers, since overlayfs shows
-//! the owner and mode of the uppermost one.
+//! the owner and mode of the uppermost one. The lower layers may not be installed yet, so that is put off until the layer
+//! is committed, or until an entry changes something that exists.
 
+use std::ffi::OsStr;
 use std::fs::File;
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
 
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
-use nix::sys::stat::{Mode, fchmod, futimens, mkdirat};
+use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
+use nix::sys::stat::{Mode, fchmod, fstatat, futimens, mkdirat};
 use nix::sys::time::TimeSpec;
+use nix::unistd::{Gid, fchown};
 
 use super::names::clear;
 use crate::copies::copy_metadata;
 use crate::error::{Context, Error};
-use crate::images::lower::LowerLayers;
+use crate::images::lower::PendingLower;
 
 /// Limit on the symlinks followed for one directory, as in Linux, since they may form a loop.
 const LINKS_MAX: u32 = 40;
 /// Limit on the memory for pending times, which fits several hundred thousand directories. Beyond it they are set
 /// early, and a directory that gets another entry afterwards has the time of unpacking.
 const TIMES_BYTES_MAX: usize = 64 << 20;
+/// Limit on the memory for directories that wait for their metadata, which a staged layer keeps. Beyond it the layer
+/// waits for those below.
+const INHERITING_BYTES_MAX: usize = 64 << 10;
 
 pub(super) struct Directories {
-    root: OwnedFd,
-    pub(super) lower: LowerLayers,
+    root: Arc<OwnedFd>,
+    pub(super) lower: PendingLower,
     /// The most recently used directory, since its entries are usually consecutive.
-    last: Option<(PathBuf, OwnedFd)>,
+    last: Option<(PathBuf, Arc<OwnedFd>)>,
     /// Set at the end, since adding entries changes a directory's mtime.
     times: Vec<(PathBuf, TimeSpec)>,
     times_bytes: usize,
+    /// Those that have yet to copy their metadata from the lower layers, parents first.
+    inheriting: Vec<PathBuf>,
+    inheriting_bytes: usize,
     /// How many were created without an entry of their own. One entry can imply thousands.
     pub(super) implied: u64,
 }
 
 impl Directories {
-    pub(super) fn new(root: File, lower: LowerLayers) -> Self {
-        Self { root: root.into(), lower, last: None, times: Vec::new(), times_bytes: 0, implied: 0 }
+    pub(super) fn new(root: File, lower: PendingLower) -> Self {
+        Self {
+            root: Arc::new(root.into()),
+            lower,
+            last: None,
+            times: Vec::new(),
+            times_bytes: 0,
+            inheriting: Vec::new(),
+            inheriting_bytes: 0,
+            implied: 0,
+        }
     }
 
     /// Opens a directory, creating it and its parents if they are missing.
-    pub(super) fn get(&mut self, path: &Path) -> Result<OwnedFd, Error> {
+    pub(super) fn get(&mut self, path: &Path) -> Result<Arc<OwnedFd>, Error> {
         self.reach(path, &mut 0)
     }
 
     /// `links` counts the symlinks followed so far to directories outside this layer. Only those cause recursion, since
     /// a path can have thousands of components.
-    fn reach(&mut self, path: &Path, links: &mut u32) -> Result<OwnedFd, Error> {
+    fn reach(&mut self, path: &Path, links: &mut u32) -> Result<Arc<OwnedFd>, Error> {
         let (mut existing, mut missing) = (path, Vec::new());
         let mut fd = loop {
             if let Some(fd) = self.find(existing)? {
@@ -59,31 +78,31 @@ impl Directories {
         for path in missing.into_iter().rev() {
             fd = self.make(&fd, path, links)?;
         }
-        if self.last.as_ref().is_none_or(|(known, _)| known != path) {
-            self.last = Some((path.to_owned(), duplicate(&fd)?));
+        if self.last.as_ref().is_none_or(|(known, _)| known.as_os_str() != path) {
+            self.last = Some((path.to_owned(), fd.clone()));
         }
         Ok(fd)
     }
 
     /// Opens a directory if it exists.
-    fn find(&self, path: &Path) -> Result<Option<OwnedFd>, Error> {
+    fn find(&self, path: &Path) -> Result<Option<Arc<OwnedFd>>, Error> {
         if path.as_os_str().is_empty() {
-            return duplicate(&self.root).map(Some);
+            return Ok(Some(self.root.clone()));
         }
         if let Some((known, fd)) = &self.last
-            && known == path
+            && known.as_os_str() == path
         {
-            return duplicate(fd).map(Some);
+            return Ok(Some(fd.clone()));
         }
         match self.open(path) {
             // A whiteout causes either error, depending on the format.
             Err(nix::Error::ENOENT | nix::Error::ENOTDIR) => Ok(None),
-            opened => opened.map(Some).what(|| format!("open {}", path.display())),
+            opened => opened.map(|fd| Some(fd.into())).what(|| format!("open {}", path.display())),
         }
     }
 
-    /// Creates a directory that has no tar entry, with its metadata from the lower layers.
-    fn make(&mut self, parent: &OwnedFd, path: &Path, links: &mut u32) -> Result<OwnedFd, Error> {
+    /// Creates a directory that has no tar entry.
+    fn make(&mut self, parent: &OwnedFd, path: &Path, links: &mut u32) -> Result<Arc<OwnedFd>, Error> {
         let what = || format!("create directory {}", path.display());
         let (above, name) = (path.parent().unwrap_or(Path::new("")), path.file_name().unwrap_or_default());
         let format = self.lower.format;
@@ -105,14 +124,46 @@ impl Directories {
         fchmod(&fd, Mode::from_bits_truncate(0o755)).what(what)?;
         if is_hidden {
             format.make_opaque(fd.as_fd()).what(what)?;
-        } else if let Some((below, metadata)) = self.lower.find(path).what(what)?
-            && metadata.is_dir()
-        {
-            copy_metadata(&File::open(below).what(what)?, &fd, None)?;
-            format.remove_copied_mark(fd.as_fd()).what(what)?;
-            self.set_time(path, TimeSpec::new(metadata.mtime(), metadata.mtime_nsec()))?;
+        } else {
+            self.inheriting.push(path.to_owned());
+            self.inheriting_bytes += size_of::<PathBuf>() + path.as_os_str().len();
+            if self.inheriting_bytes > INHERITING_BYTES_MAX {
+                self.inherit()?;
+            }
         }
-        Ok(fd)
+        Ok(fd.into())
+    }
+
+    /// Gives the directories without an entry their metadata from the lower layers, for which it waits.
+    pub(super) fn inherit(&mut self) -> Result<(), Error> {
+        self.inheriting_bytes = 0;
+        for path in std::mem::take(&mut self.inheriting) {
+            let what = || format!("create directory {}", path.display());
+            let fd = self.open(&path).what(what)?;
+            if let Some((below, metadata)) = self.lower.get()?.find(&path).what(what)?
+                && metadata.is_dir()
+            {
+                copy_metadata(&File::open(below).what(what)?, &fd, None)?;
+                self.lower.format.remove_copied_mark(fd.as_fd()).what(what)?;
+                self.set_time(&path, TimeSpec::new(metadata.mtime(), metadata.mtime_nsec()))?;
+                continue;
+            }
+            // As the kernel does for a new directory. The parent may have got the bit only just now.
+            let parent = fstatat(&fd, "..", AtFlags::empty()).what(what)?;
+            if Mode::from_bits_truncate(parent.st_mode).contains(Mode::S_ISGID) {
+                fchown(&fd, None, Some(Gid::from_raw(parent.st_gid))).what(what)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Must precede a change of what the layer has at this name, if anything: it may be a directory that has yet to
+    /// inherit, or lead to one.
+    pub(super) fn before_change(&mut self, dir: BorrowedFd<'_>, name: &OsStr) -> Result<(), Error> {
+        if !self.inheriting.is_empty() && fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok() {
+            self.inherit()?;
+        }
+        Ok(())
     }
 
     fn open(&self, path: &Path) -> nix::Result<OwnedFd> {
@@ -146,10 +197,6 @@ impl Directories {
     }
 }
 
-fn duplicate(fd: &OwnedFd) -> Result<OwnedFd, Error> {
-    fd.try_clone().what(|| "duplicate a descriptor".to_owned())
-}
-
 /// Resolves the target of a symlink in `dir`, confined to the root.
 pub(super) fn resolve(dir: &Path, target: &Path) -> PathBuf {
     let mut path = dir.to_owned();
@@ -169,7 +216,7 @@ mod tests {
     use super::*;
 
     fn directories(root: &Path) -> Directories {
-        Directories::new(File::open(root).unwrap(), LowerLayers::default())
+        Directories::new(File::open(root).unwrap(), crate::images::LowerLayers::default().into())
     }
 
     #[test]

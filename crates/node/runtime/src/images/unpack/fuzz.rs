@@ -5,7 +5,7 @@
 
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Component, PathBuf};
+use std::path::{Component, Path, PathBuf};
 
 use isopod_fuzzing::{Input, Scratch};
 use tar::EntryType;
@@ -13,10 +13,11 @@ use tar::EntryType;
 use super::header::{BLOCK_BYTES, Kind};
 use super::meta::Meta;
 use super::reader::Reader;
-use super::{clean, unpack_within};
+use super::{clean, unpack_entries};
 use crate::error::Error;
-use crate::images::layers::decompress;
+use crate::images::Usage;
 use crate::images::lower::LowerLayers;
+use crate::images::pipeline::decompress;
 use crate::layer_format::LayerFormat;
 
 /// Limit on what is decompressed or unpacked, to keep the targets fast.
@@ -67,13 +68,23 @@ pub(in crate::images) fn count_entries(data: &[u8]) -> usize {
         let _ = Meta::of(&entry);
         let size = entry.stored_bytes().expect("the reader has checked it");
         if entry.kind == Kind::File && size <= BYTES_MAX {
-            let mut file = tempfile::tempfile().expect("a temporary file");
-            let is_complete = reader.copy_to(&entry, &mut file).is_ok();
+            let file = tempfile::tempfile().expect("a temporary file");
+            let is_complete = reader.copy_to(&entry, &file).is_ok();
             let length = file.metadata().expect("an open file").len();
             assert!(if is_complete { length == size } else { length <= size }, "{length} of {size} bytes");
         }
     }
     count
+}
+
+/// Unpacks a layer on others that are installed.
+pub(super) fn unpack_within(
+    stream: impl Read,
+    dir: &Path,
+    lower: LowerLayers,
+    bytes_max: u64,
+) -> Result<Usage, Error> {
+    unpack_entries(stream, dir, lower.into(), None, bytes_max)?.finish()
 }
 
 /// Unpacks one layer on another. Nothing outside of a layer's directory changes, not even the layer below.
@@ -92,7 +103,7 @@ pub(in crate::images) fn unpack_layers(data: &[u8]) -> Result<(), Error> {
         }
         let (stream, dir) = (builder.into_inner().expect("a vector grows"), scratch.directory(name));
         let lower = LowerLayers::new(below.clone(), LayerFormat::Portable);
-        scratch.confine(&dir, || unpack_within(stream.as_slice(), &dir, lower, None, BYTES_MAX))?;
+        scratch.confine(&dir, || unpack_within(stream.as_slice(), &dir, lower, BYTES_MAX))?;
         below.insert(0, dir);
     }
     LowerLayers::new(below, LayerFormat::Portable).entries().expect("unpacked layers can be merged");
@@ -119,7 +130,7 @@ pub(in crate::images) fn stream_seeds() -> Vec<Vec<u8>> {
         stream(EntryType::Regular, &version, &map_in_content),
         stream(EntryType::GNUSparse, &[], b""),
         gzip.finish().expect("a vector grows"),
-        ruzstd::encoding::compress_to_vec(plain.as_slice(), ruzstd::encoding::CompressionLevel::Fastest),
+        zstd::encode_all(plain.as_slice(), 1).expect("a vector grows"),
         plain,
     ]
 }

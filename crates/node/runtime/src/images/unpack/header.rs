@@ -134,10 +134,11 @@ fn kind(flag: u8) -> Kind {
 
 /// The sum of all bytes, which some writers take as signed.
 fn verify_checksum(block: &Block) -> Result<(), Error> {
-    let bytes = || block.iter().enumerate().map(|(i, byte)| if CHECKSUM.contains(&i) { b' ' } else { *byte });
-    let sums = [bytes().map(i64::from).sum(), bytes().map(|byte| i64::from(byte.cast_signed())).sum()];
+    let mut block_with_blanks = *block;
+    block_with_blanks[CHECKSUM].fill(b' ');
+    let sum = |value: fn(u8) -> i32| i64::from(block_with_blanks.iter().copied().map(value).sum::<i32>());
     match number(&block[CHECKSUM]) {
-        Ok(stated) if sums.contains(&stated) => Ok(()),
+        Ok(stated) if stated == sum(i32::from) || stated == sum(|byte| byte.cast_signed().into()) => Ok(()),
         _ => Err(Error::invalid("invalid checksum in a tar header")),
     }
 }

@@ -1,10 +1,10 @@
 //! File metadata of a tar entry: owner, mode, timestamp and extended attributes.
 
 use std::ffi::OsStr;
-use std::os::fd::{BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd};
 
 use nix::fcntl::AtFlags;
-use nix::sys::stat::{Mode, UtimensatFlags, fchmod, utimensat};
+use nix::sys::stat::{Mode, UtimensatFlags, fchmod, fstat, futimens, utimensat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, fchownat};
 
@@ -51,10 +51,21 @@ impl Meta {
     }
 }
 
-/// Owner first, since a change of owner clears the set-id bits.
-pub(super) fn own(fd: &OwnedFd, meta: &Meta) -> Result<(), Error> {
-    meta.check_owner(nix::unistd::fchown(fd, Some(meta.uid), Some(meta.gid)))?;
-    fchmod(fd, meta.mode).what(|| "set mode".to_owned())
+/// Sets the owner and the mode, unless they were created so: a change costs a journal entry, and a look does not.
+pub(super) fn own(fd: &impl AsFd, meta: &Meta) -> Result<(), Error> {
+    let stat = fstat(fd).what(|| "read owner and mode".to_owned())?;
+    // Owner first, since a change of owner clears the set-id bits. Only a directory has them already, and keeps them.
+    if (stat.st_uid, stat.st_gid) != (meta.uid.as_raw(), meta.gid.as_raw()) {
+        meta.check_owner(nix::unistd::fchown(fd, Some(meta.uid), Some(meta.gid)))?;
+    }
+    if Mode::from_bits_truncate(stat.st_mode & 0o7777) != meta.mode {
+        fchmod(fd, meta.mode).what(|| "set mode".to_owned())?;
+    }
+    Ok(())
+}
+
+pub(super) fn set_times(fd: &impl AsFd, meta: &Meta) -> Result<(), Error> {
+    futimens(fd, &meta.mtime, &meta.mtime).what(|| "set times".to_owned())
 }
 
 pub(super) fn set_owner_and_time(dir: BorrowedFd<'_>, name: &OsStr, meta: &Meta) -> Result<(), Error> {
@@ -63,14 +74,21 @@ pub(super) fn set_owner_and_time(dir: BorrowedFd<'_>, name: &OsStr, meta: &Meta)
         .what(|| "set times".to_owned())
 }
 
-/// Sets the xattrs that a layer may carry: user attributes and file capabilities.
-pub(super) fn set_attributes(fd: &OwnedFd, entry: &Header, format: LayerFormat) -> Result<(), Error> {
-    for (key, value) in &entry.pax {
-        let Some(name) = key.strip_prefix(b"SCHILY.xattr.") else { continue };
-        if format.allows_attribute(name) {
-            attributes::set_if_supported(fd, name, value)
-                .what(|| format!("set attribute {}", String::from_utf8_lossy(name)))?;
-        }
-    }
-    Ok(())
+/// The xattrs that a layer may carry: user attributes and file capabilities.
+pub(super) fn allowed_attributes(
+    entry: &Header,
+    format: LayerFormat,
+) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let all = entry
+        .pax
+        .iter()
+        .filter_map(|(key, value)| Some((key.strip_prefix(b"SCHILY.xattr.")?, value.as_slice())));
+    all.filter(move |(name, _)| format.allows_attribute(name))
+}
+
+pub(super) fn set_attributes(fd: &impl AsFd, entry: &Header, format: LayerFormat) -> Result<(), Error> {
+    allowed_attributes(entry, format).try_for_each(|(name, value)| {
+        attributes::set_if_supported(&fd.as_fd(), name, value)
+            .what(|| format!("set attribute {}", String::from_utf8_lossy(name)))
+    })
 }

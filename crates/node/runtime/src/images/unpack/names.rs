@@ -13,9 +13,12 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
 
+/// What follows `.wh.` in the mark of an opaque directory.
+pub(super) const OPAQUE_MARK: &[u8] = b".wh..opq";
+
 /// `.wh.NAME` hides NAME in the lower layers, and `.wh..wh..opq` the directory's whole content in them.
 pub(super) fn whiteout(dir: BorrowedFd<'_>, hidden: &[u8], format: LayerFormat) -> Result<(), Error> {
-    if hidden == b".wh..opq" {
+    if hidden == OPAQUE_MARK {
         return format.make_opaque(dir).what(|| "mark directory as opaque".to_owned());
     }
     if hidden.starts_with(b".wh.") || hidden.is_empty() || hidden == b"." || hidden == b".." {

@@ -4,13 +4,16 @@
 //! numeric fields.
 
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 
+use super::files::WriteBehind;
 use super::header::{self, BLOCK_BYTES, Block, Header, Kind, Records};
 use crate::error::{Context, Error};
 
 /// Limit on the headers of one entry, since long names, PAX records and sparse maps are read into memory.
 const HEADERS_BYTES_MAX: u64 = 1 << 20;
+/// How much of a file is written at once.
+const COPY_BYTES: usize = 256 << 10;
 
 /// A tar stream.
 pub(super) struct Reader<R> {
@@ -22,11 +25,12 @@ pub(super) struct Reader<R> {
     budget: u64,
     /// Offset and length of the stored parts of the current entry, if it is a sparse file.
     sparse: Option<Vec<(u64, u64)>>,
+    buffer: Vec<u8>,
 }
 
 impl<R: Read> Reader<R> {
     pub(super) fn new(stream: R) -> Self {
-        Self { stream, unread: 0, padding: 0, budget: 0, sparse: None }
+        Self { stream, unread: 0, padding: 0, budget: 0, sparse: None, buffer: Vec::new() }
     }
 
     /// The next entry, with long names and PAX records applied. A sparse file is a file of its full size.
@@ -66,14 +70,26 @@ impl<R: Read> Reader<R> {
     }
 
     /// Writes the content of the current entry to an empty file. Holes stay holes.
-    pub(super) fn copy_to(&mut self, entry: &Header, file: &mut File) -> Result<(), Error> {
-        let what = || "write file".to_owned();
-        let Some(parts) = self.sparse.take() else { return self.copy(self.unread, file).what(what) };
-        for (offset, length) in parts {
-            file.seek(SeekFrom::Start(offset)).what(what)?;
-            self.copy(length, file).what(what)?;
+    pub(super) fn copy_to(&mut self, entry: &Header, mut file: &File) -> Result<(), Error> {
+        let (what, mut to) = (|| "write file".to_owned(), WriteBehind::new(file));
+        match self.sparse.take() {
+            None => self.copy(self.unread, &mut to).what(what)?,
+            Some(parts) => {
+                for (offset, length) in parts {
+                    file.seek(SeekFrom::Start(offset)).what(what)?;
+                    self.copy(length, &mut to).what(what)?;
+                }
+                file.set_len(entry.stored_bytes()?).what(what)?;
+            }
         }
-        file.set_len(entry.stored_bytes()?).what(what)
+        to.flush().what(what)
+    }
+
+    /// The content of the current entry, which is small and not sparse.
+    pub(super) fn content(&mut self) -> Result<Vec<u8>, Error> {
+        let mut bytes = Vec::new();
+        self.copy(self.unread, &mut bytes).what(reading)?;
+        Ok(bytes)
     }
 
     fn begin(&mut self, entry: &Header) -> Result<(), Error> {
@@ -83,10 +99,21 @@ impl<R: Read> Reader<R> {
     }
 
     /// Copies a part of the current entry's content.
-    fn copy(&mut self, length: u64, to: &mut impl io::Write) -> io::Result<()> {
-        let copied = io::copy(&mut self.stream.by_ref().take(length.min(self.unread)), to)?;
-        self.unread -= copied;
-        if copied == length { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    fn copy(&mut self, mut length: u64, to: &mut impl Write) -> io::Result<()> {
+        while length > 0 {
+            let wanted = length.min(self.unread).min(COPY_BYTES as u64) as usize;
+            if self.buffer.len() < wanted {
+                self.buffer.resize(wanted, 0);
+            }
+            let read = self.stream.read(&mut self.buffer[..wanted])?;
+            if read == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+            to.write_all(&self.buffer[..read])?;
+            length -= read as u64;
+            self.unread -= read as u64;
+        }
+        Ok(())
     }
 
     fn spend(&mut self, bytes: u64) -> Result<(), Error> {

@@ -1,7 +1,9 @@
 //! Tests with valid, unusual and malicious layers.
 
+use super::fuzz::unpack_within;
 use super::*;
 use crate::attributes;
+use crate::images::LowerLayers;
 use crate::layer_format::FORMATS;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use tar::EntryType;
@@ -49,7 +51,7 @@ impl Layer {
         let dir = outer.path().join("layer");
         std::fs::create_dir(&dir).unwrap();
         let lower = merged(format, lower);
-        let outcome = unpack(self.0.into_inner().unwrap().as_slice(), &dir, lower, None);
+        let outcome = unpack_within(self.0.into_inner().unwrap().as_slice(), &dir, lower, LAYER_BYTES_MAX);
         (outer, outcome)
     }
 }
@@ -144,6 +146,44 @@ fn implied_directories_inherit_metadata_from_lower_layers() {
     assert_eq!((look("none").0, look("none").1), (0o755, 0));
     let opaque = |path: &str| attributes::get(&upper.path().join("layer").join(path), OPAQUE).unwrap();
     assert_eq!((opaque("old"), opaque("srv")), (Some(b"y".to_vec()), None));
+}
+
+#[test]
+fn later_entries_override_what_an_implied_directory_inherits() {
+    let dirs = |layer: Layer, names: &str, mode| {
+        names.split(' ').fold(layer, |layer, name| layer.add(EntryType::Directory, name, mode, "", b""))
+    };
+    let (lower, outcome) = dirs(Layer::new(), "listed replaced shared", 0o2770).unpack();
+    outcome.unwrap();
+    let file = |layer: Layer, name| layer.add(EntryType::Regular, name, 0o644, "", b"");
+    let upper = dirs(file(Layer::new(), "listed/file"), "listed other", 0o711);
+    let upper = file(upper, "replaced/file").add(EntryType::Symlink, "replaced", 0o777, "other", b"");
+    let (upper, outcome) = file(upper, "shared/new/file").unpack_on(&[&lower]);
+    outcome.unwrap();
+    let look = |path| {
+        upper.path().join("layer").join(path).metadata().map(|m| (m.mode() & 0o7777, m.gid())).unwrap()
+    };
+    assert_eq!(["listed", "other", "shared/new"].map(look), [(0o711, 8), (0o711, 8), (0o755, 8)]);
+}
+
+#[test]
+fn many_small_files_get_their_content_and_metadata_whatever_the_umask() {
+    let mode = |number: u32| [0o644, 0o777, 0o4755, 0o2711, 0][number as usize % 5];
+    let files = (0..500).fold(Layer::new(), |layer, number| {
+        // Each name is used twice.
+        layer.add(EntryType::Regular, &(number / 2).to_string(), mode(number), "", &number.to_be_bytes())
+    });
+    let (dir, outcome) = files.unpack();
+    outcome.unwrap();
+    for number in (1..500).step_by(2) {
+        let path = dir.path().join(format!("layer/{}", number / 2));
+        let found = path.metadata().unwrap();
+        assert_eq!(
+            (found.mode() & 0o7777, found.uid(), found.gid(), found.mtime()),
+            (mode(number), 7, 8, 1000)
+        );
+        assert_eq!(std::fs::read(path).unwrap(), number.to_be_bytes());
+    }
 }
 
 #[test]
@@ -285,11 +325,10 @@ fn layer_over_the_size_limit_is_refused() {
     };
     let dir = || tempfile::tempdir().unwrap();
     assert_eq!(
-        unpack_within(layer().as_slice(), dir().path(), LowerLayers::default(), None, 101).unwrap().bytes,
+        unpack_within(layer().as_slice(), dir().path(), LowerLayers::default(), 101).unwrap().bytes,
         101
     );
-    let error =
-        unpack_within(layer().as_slice(), dir().path(), LowerLayers::default(), None, 100).unwrap_err();
+    let error = unpack_within(layer().as_slice(), dir().path(), LowerLayers::default(), 100).unwrap_err();
     assert!(matches!(&error, Error::TooLarge(m) if m == "layer has more than 100 bytes"), "{error}");
     // The limit on headers does not apply to content.
     let large = Layer::new().add(EntryType::Regular, "a", 0o644, "", &vec![0; 3 << 20]);
@@ -305,7 +344,8 @@ fn oversized_long_name_header_is_refused() {
     header.set_cksum();
     let stream = header.as_bytes().chain(std::io::repeat(b'a').take(8 << 30));
     let dir = tempfile::tempdir().unwrap();
-    let error = unpack(stream, dir.path(), LowerLayers::default(), None).unwrap_err().to_string();
+    let error =
+        unpack_within(stream, dir.path(), LowerLayers::default(), LAYER_BYTES_MAX).unwrap_err().to_string();
     assert!(error.contains("the headers of an entry have more than 1048576 bytes"), "{error}");
 }
 
@@ -321,8 +361,13 @@ fn out_of_range_uid_is_refused() {
     let mut builder = tar::Builder::new(Vec::new());
     builder.append(&header, &b""[..]).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    let error = unpack(builder.into_inner().unwrap().as_slice(), dir.path(), LowerLayers::default(), None)
-        .unwrap_err();
+    let error = unpack_within(
+        builder.into_inner().unwrap().as_slice(),
+        dir.path(),
+        LowerLayers::default(),
+        LAYER_BYTES_MAX,
+    )
+    .unwrap_err();
     assert_eq!(error.to_string(), "layer entry f: uid 4294967296 is not between 0 and 4294967294");
 }
 

@@ -1,0 +1,205 @@
+//! Downloads the layers of an image, and unpacks each one while it arrives.
+//!
+//! Partial downloads are kept, so that the next pull can resume after a failure. Of the processes that share a store, one
+//! downloads a layer while the others wait. A layer is committed once both its blob and its content have their digests.
+
+#[cfg(test)]
+mod tests;
+
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{try_join, try_join_all};
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
+
+use super::config::Descriptor;
+use super::layers::{Keep, StagedLayer};
+use super::peers::TargetImage;
+use super::progress::Layers;
+use super::registry::{Follower, PartialBlob, Registry};
+use super::stack::LayerStack;
+use super::unpack::LAYER_BYTES_MAX;
+use super::{ImageStore, background};
+use crate::client::blocking;
+use crate::error::{Context, Error};
+
+/// Layers of one image downloaded at once. Each has its own connection, so this hides the latency of small layers.
+const PARALLEL_LAYERS: usize = 6;
+/// Until its blob is verified, a layer may unpack to this many times the blob's size and [`UNVERIFIED_SLACK_BYTES`], so
+/// that a wrong blob cannot fill the disk. Usual layers have three times the size; others wait for their download.
+const UNVERIFIED_RATIO_MAX: u64 = 10;
+const UNVERIFIED_SLACK_BYTES: u64 = 16 << 20;
+
+/// How long to wait for another process whose download does not grow. Its node may be partitioned or frozen.
+const STALL_TIME_MAX: Duration = Duration::from_secs(15);
+/// How often to look at another process's download. A blocking wait for its lock could not be cancelled.
+const CLAIM_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The file that a layer is downloaded to.
+struct Download {
+    file: Arc<File>,
+    /// Whether it is the store's partial download, which is locked while it is open, or a temporary file.
+    is_shared: bool,
+}
+
+/// An image that is being pulled.
+struct Pull<'a> {
+    store: &'a ImageStore,
+    registry: &'a Registry,
+    image: &'a TargetImage<'a>,
+    stack: LayerStack,
+    keep: Keep,
+    /// Blocks garbage collection of unreferenced layers while any is being unpacked.
+    busy: &'a Arc<File>,
+    downloads: Semaphore,
+    /// The work on other threads.
+    jobs: TaskTracker,
+    progress: Arc<Layers>,
+}
+
+impl ImageStore {
+    /// Installs the missing layers of an image from its registry. `name` is the image's name in the request.
+    pub(super) async fn download_layers(
+        &self,
+        name: &str,
+        registry: &Registry,
+        image: &TargetImage<'_>,
+        keep: Keep,
+        busy: &Arc<File>,
+    ) -> Result<(), Error> {
+        let sizes: Vec<_> = image.layers.iter().map(|layer| layer.size).collect();
+        let pull = Pull {
+            store: self,
+            registry,
+            image,
+            stack: LayerStack::new(&image.config.chain_ids()),
+            keep,
+            busy,
+            downloads: Semaphore::new(PARALLEL_LAYERS),
+            jobs: TaskTracker::new(),
+            progress: self.pulls.begin(name, &sizes),
+        };
+        let abandon = pull.stack.abandoned.clone().drop_guard();
+        let outcome =
+            try_join_all(image.layers.iter().enumerate().map(|(i, layer)| pull.layer(i, layer))).await;
+        // After a failure, the other layers stop and remove their files.
+        drop(abandon);
+        pull.jobs.close();
+        pull.jobs.wait().await;
+        outcome.map(drop)
+    }
+
+    /// Waits for another process that downloads the layer. Returns the file to download to, unless the layer is then
+    /// installed.
+    async fn claim_layer(&self, chain_id: &str) -> Result<Option<Download>, Error> {
+        let (mut length, mut since) = (0, Instant::now());
+        while !self.has_layer(chain_id)? {
+            let what = || format!("lock the download of layer {chain_id}");
+            let file = self.partial(chain_id)?;
+            let is_locked = match file.try_lock() {
+                Ok(()) => true,
+                Err(TryLockError::WouldBlock) => false,
+                Err(TryLockError::Error(e)) => return Err(e).what(what),
+            };
+            let found = file.metadata().what(what)?;
+            // The previous holder removes the file when it is done.
+            if is_locked && found.nlink() > 0 {
+                if !self.has_layer(chain_id)? {
+                    return Ok(Some(Download { file: file.into(), is_shared: true }));
+                }
+                self.remove_partial(chain_id)?;
+                break;
+            }
+            if found.len() != length {
+                (length, since) = (found.len(), Instant::now());
+            } else if since.elapsed() >= STALL_TIME_MAX {
+                return Ok(Some(Download { file: self.temporary()?.into(), is_shared: false }));
+            }
+            tokio::time::sleep(CLAIM_INTERVAL).await;
+        }
+        Ok(None)
+    }
+}
+
+impl Pull<'_> {
+    async fn layer(&self, i: usize, layer: &Descriptor) -> Result<(), Error> {
+        if layer.size > LAYER_BYTES_MAX {
+            return Err(Error::TooLarge(format!("a layer has more than {LAYER_BYTES_MAX} bytes")));
+        }
+        let (chain_id, (_, received)) = (&self.stack.chain_ids[i], &self.progress[i]);
+        // Another pull may be fetching the same layer. It waits only for lower layers, so this cannot deadlock.
+        let _guard = self.store.layer_locks.lock(chain_id).await;
+        if let Some(download) = self.store.claim_layer(chain_id).await? {
+            let slot = self.downloads.acquire().await;
+            let partial = PartialBlob::open(download.file.clone()).await?.reporting_to(received.clone());
+            let follower = partial.follower();
+            let fetch = async {
+                let _slot = slot;
+                self.registry.blob(layer, partial).await
+            };
+            let ((), staged) = try_join(fetch, async { Ok(self.stage(i, follower).await) }).await?;
+            if staged.is_ok() {
+                self.stack.installed(i).await?;
+            }
+            let chain_id = chain_id.clone();
+            self.in_background(move |store| {
+                // Otherwise the sync would write the blob too. The file stays, since it is the lock.
+                download.file.set_len(0).what(|| format!("discard the download of layer {chain_id}"))?;
+                let outcome = staged.and_then(|staged| store.commit(&chain_id, staged));
+                if download.is_shared {
+                    store.remove_partial(&chain_id)?;
+                }
+                outcome
+            })
+            .await?;
+        }
+        received.set(layer.size);
+        self.stack.installed(i).await?;
+        self.stack.set_installed(i + 1);
+        Ok(())
+    }
+
+    /// Stages a layer, and does so again if its download has started again.
+    async fn stage(&self, i: usize, mut blob: Follower) -> Result<StagedLayer, Error> {
+        loop {
+            let is_ready = async {
+                let _ = blob.verified().await;
+                let _ = self.stack.installed(i).await;
+            };
+            let slot = self.store.unpack_slots.early_or_after(is_ready).await;
+            blob.rewind();
+            let (stack, keep, mut source) = (self.stack.clone(), self.keep, blob.clone());
+            let diff_id = self.image.config.diff_ids[i].clone();
+            let unverified_bytes_max =
+                self.image.layers[i].size * UNVERIFIED_RATIO_MAX + UNVERIFIED_SLACK_BYTES;
+            let staged = self.in_background(move |store| {
+                let (_slot, download) = (slot, source.clone());
+                let admit =
+                    |bytes| match bytes <= unverified_bytes_max || background::wait(download.verified())? {
+                        true => Ok(()),
+                        false => Err(io::Error::other("the download has started again")),
+                    };
+                store.stage(keep, &stack, i, &diff_id, &mut source, &admit)
+            });
+            match staged.await {
+                Err(_) if matches!(blob.verified().await, Ok(false)) => {}
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn in_background<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ImageStore) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
+        let (store, held) = (self.store.clone(), (self.busy.clone(), self.jobs.token()));
+        // If the pull is dropped, the result goes before what is held for it.
+        let job = blocking(move || Ok((background::run(|| work(&store))?, held)));
+        job.await.map(|(result, _)| result)
+    }
+}
