@@ -1,10 +1,10 @@
 //! Repository names, tags and digests. Each is validated when it is made, since it becomes a path.
 
 use std::fmt;
-use std::io::{self, Read};
+use std::io::{self, BufRead};
 
+use ring::digest::{Context, SHA256, SHA512};
 use serde::{Deserialize, Serialize};
-use sha2::{Sha256, Sha512};
 
 use crate::error::Error;
 
@@ -67,17 +67,18 @@ impl TryFrom<String> for Digest {
 
 impl Digest {
     /// The digest of some content: with the algorithm of `like`, or else SHA-256.
-    pub(crate) fn of(mut content: impl Read, like: Option<&Self>) -> io::Result<Self> {
-        use sha2::Digest as _;
-        Ok(Self(if like.is_some_and(|like| like.0.starts_with("sha512:")) {
-            let mut hash = Sha512::new();
-            io::copy(&mut content, &mut hash)?;
-            format!("sha512:{:x}", hash.finalize())
-        } else {
-            let mut hash = Sha256::new();
-            io::copy(&mut content, &mut hash)?;
-            format!("sha256:{:x}", hash.finalize())
-        }))
+    pub(crate) fn of(mut content: impl BufRead, like: Option<&Self>) -> io::Result<Self> {
+        let is_long = like.is_some_and(|like| like.0.starts_with("sha512:"));
+        let (prefix, algorithm) = if is_long { ("sha512:", &SHA512) } else { ("sha256:", &SHA256) };
+        let mut hash = Context::new(algorithm);
+        while let piece @ [_, ..] = content.fill_buf()? {
+            hash.update(piece);
+            let length = piece.len();
+            content.consume(length);
+        }
+        Ok(Self(
+            hash.finish().as_ref().iter().fold(prefix.to_owned(), |text, byte| text + &format!("{byte:02x}")),
+        ))
     }
 
     pub(crate) fn file_name(&self) -> String {
@@ -129,5 +130,13 @@ mod tests {
         for reference in ["", "..", "a/b", "sha256:../a", &format!("md5:{}", "0".repeat(32))] {
             assert!(Reference::parse(reference).is_err(), "{reference}");
         }
+    }
+
+    #[test]
+    fn digests_are_those_of_the_standard() {
+        let of = |like| Digest::of(io::BufReader::with_capacity(2, &b"abc"[..]), like).unwrap().0;
+        assert_eq!(of(None), "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
+        let long = Digest(format!("sha512:{}", "0".repeat(128)));
+        assert!(of(Some(&long)).starts_with("sha512:ddaf35a193617aba"));
     }
 }

@@ -2,11 +2,11 @@
 
 use aes256ctr_poly1305aes::Aes256CtrPoly1305Aes;
 use aes256ctr_poly1305aes::aead::Aead;
+use ring::digest::{SHA256, digest};
 use rustic_core::repofile::{KeyFile, MasterKey};
 use rustic_core::{FileType, Id};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use sha2::{Digest, Sha256};
 
 use crate::backend::path;
 use crate::error::Error;
@@ -64,7 +64,7 @@ impl Cipher {
 
 /// The name of a blob or a file.
 pub(crate) fn hash(content: &[u8]) -> Id {
-    Id::new(Sha256::digest(content).into())
+    Id::new(digest(&SHA256, content).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }
 
 /// Stores a file under its hash.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use isopod_etcd_core::{Header, Record, StoredAuth};
 use isopod_kv::{Error, KeyValue};
 use prost::Message;
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 use super::buckets::{self, Lease, REVISION_BYTES};
 use crate::bbolt::{Entries, Layout};
@@ -120,7 +120,7 @@ pub(crate) fn write(
         content.insert(place, (buckets::NOTES, list(notes)));
     }
     let layout = Layout::new(content);
-    let mut hash = Sha256::new();
+    let mut hash = Context::new(&SHA256);
     let mut going = true;
     layout.write(&mut |piece| {
         hash.update(&piece);
@@ -128,7 +128,7 @@ pub(crate) fn write(
         going
     });
     if going {
-        take(hash.finalize().to_vec());
+        take(hash.finish().as_ref().to_vec());
     }
     failure.get().cloned().map_or(Ok(()), Err)
 }

@@ -15,7 +15,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256, digest};
 
 use crate::bbolt::{BboltError, Database};
 use crate::error::OpenError;
@@ -44,7 +44,7 @@ pub fn verify(path: &Path) -> Result<(), SnapshotError> {
     if length % SECTOR_BYTES as u64 != HASH_BYTES as u64 {
         return Err(SnapshotError::NoHash);
     }
-    let mut hash = Sha256::new();
+    let mut hash = Context::new(&SHA256);
     let mut rest = length - HASH_BYTES as u64;
     let mut piece = vec![0; READ_BYTES];
     while rest > 0 {
@@ -55,7 +55,7 @@ pub fn verify(path: &Path) -> Result<(), SnapshotError> {
     }
     let mut expected = [0; HASH_BYTES];
     file.read_exact(&mut expected).map_err(failed)?;
-    compare(&hash.finalize(), &expected)
+    compare(hash.finish().as_ref(), &expected)
 }
 
 /// A note that travels with a snapshot: key and value.
@@ -138,7 +138,7 @@ fn read(path: &Path, check_hash: bool) -> Result<Vec<u8>, SnapshotError> {
     }
     let expected = bytes.split_off(bytes.len() - HASH_BYTES);
     if check_hash {
-        compare(&Sha256::digest(&bytes), &expected)?;
+        compare(digest(&SHA256, &bytes).as_ref(), &expected)?;
     }
     Ok(bytes)
 }

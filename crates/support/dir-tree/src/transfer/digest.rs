@@ -7,6 +7,7 @@ use std::os::unix::fs::FileExt;
 
 use crate::copy::content::{self, CHUNK_BYTES};
 use crate::copy::records::Encoder;
+use ring::digest::{Context, SHA256};
 use sha2::{Digest, Sha256};
 
 use crate::transfer::at;
@@ -71,7 +72,7 @@ impl Hashes {
 
 /// Hashes the blocks that are not zeros, with their offsets, so that holes count as zeros and cost nothing.
 fn of_content(file: &File, size: u64, buffer: &mut [u8]) -> io::Result<Hash> {
-    let (mut hash, mut done) = (Sha256::new(), 0);
+    let (mut hash, mut done) = (Context::new(&SHA256), 0);
     content::chunks(file, size, &mut |chunk| {
         // A file system with smaller blocks has holes inside these.
         let block = BLOCK_BYTES as u64;
@@ -82,7 +83,7 @@ fn of_content(file: &File, size: u64, buffer: &mut [u8]) -> io::Result<Hash> {
             file.read_exact_at(&mut buffer[..length], offset)?;
             for block in buffer[..length].chunks(BLOCK_BYTES) {
                 if !is_zero(block) {
-                    hash.update(offset.to_be_bytes());
+                    hash.update(&offset.to_be_bytes());
                     hash.update(block);
                 }
                 offset += block.len() as u64;
@@ -90,5 +91,5 @@ fn of_content(file: &File, size: u64, buffer: &mut [u8]) -> io::Result<Hash> {
         }
         Ok(())
     })?;
-    Ok(hash.finalize().into())
+    Ok(hash.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }

@@ -23,8 +23,8 @@ use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
 use isopod_dir_tree::copy::{Entry, Kind, Source, Totals, Writer, content, invalid, walk};
 use isopod_files::atomic::Options;
+use ring::digest::{self, SHA256};
 use rustix::io::Errno;
-use sha2::{Digest, Sha256};
 
 use crate::saved::error::{Context, Error};
 use crate::saved::layout::{self, IMAGES, MANIFEST, NODES, ROOT};
@@ -91,7 +91,7 @@ fn write(
     entries: impl FnOnce(&mut Encoder<&mut dyn Write>) -> io::Result<()>,
 ) -> io::Result<()> {
     isopod_files::atomic::write_with(path, Options::PRIVATE, |file| {
-        let mut hashed = Hashed { file, hash: Sha256::new() };
+        let mut hashed = Hashed { file, hash: digest::Context::new(&SHA256) };
         hashed.write_all(MAGIC)?;
         hashed.write_all(&VERSION.to_be_bytes())?;
         let mut body = BufWriter::new(DeflateEncoder::new(hashed, Compression::fast()));
@@ -103,14 +103,14 @@ fn write(
         entries(&mut encoder)?;
         encoder.end()?;
         let Hashed { file, hash } = body.into_inner()?.finish()?;
-        file.write_all(&hash.finalize())
+        file.write_all(hash.finish().as_ref())
     })
 }
 
 /// Hashes what is written to a file.
 struct Hashed<'a> {
     file: &'a mut File,
-    hash: Sha256,
+    hash: digest::Context,
 }
 
 impl Write for Hashed<'_> {
@@ -220,14 +220,14 @@ impl Archive {
 
 fn has_checksum(file: &File, progress: &mut Progress<'_>) -> io::Result<bool> {
     let Some(end) = file.metadata()?.len().checked_sub(CHECKSUM_BYTES) else { return Ok(false) };
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&SHA256);
     for start in (0..end).step_by(content::CHUNK_BYTES as usize) {
-        hash.update(content::read(file, &(start..end.min(start + content::CHUNK_BYTES)))?);
+        hash.update(&content::read(file, &(start..end.min(start + content::CHUNK_BYTES)))?);
         progress(start, end)?;
     }
     let mut stored = [0; CHECKSUM_BYTES as usize];
     file.read_exact_at(&mut stored, end)?;
-    Ok(hash.finalize()[..] == stored)
+    Ok(hash.finish().as_ref() == stored)
 }
 
 /// Refuses an entry that is not part of the images or of a node's root, or that would redirect commands on the host.
