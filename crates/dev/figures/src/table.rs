@@ -14,6 +14,8 @@ pub enum Table {
     Push,
     Burst,
     Dense,
+    Pulls,
+    Streams,
     Sleep,
     Why,
     Requests,

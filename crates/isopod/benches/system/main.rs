@@ -7,6 +7,8 @@
 //! `burst`, only 200 pods beside upstream's node, or without it with `agent`; with `dense`, only 1,000 pods; with
 //! `sleep`, only workloads at zero replicas, or just the time to wake them with `wake`; with `why`, only the time of
 //! `isopod why`; with `training`, the traffic for a PGO profile.
+//!
+//! `pulls` and `streams` compare the built-in runtime with containerd; [`transfer`] lists their arguments.
 
 mod crds;
 mod load;
@@ -15,6 +17,7 @@ mod pods;
 mod push;
 mod sleep;
 mod training;
+mod transfer;
 mod usage;
 mod why;
 
@@ -117,6 +120,9 @@ fn main() -> Result<()> {
     if arguments.get(1).is_some_and(|a| a == "inside") {
         let kubeconfig = PathBuf::from(arguments.get(3).context("a kubeconfig")?);
         return load::inside(&arguments[2], &kubeconfig);
+    }
+    if arguments.iter().any(|argument| transfer::PARTS.contains(&argument.as_str())) {
+        return if sandbox::enter()? { transfer::measure(&arguments[1..]) } else { sandbox::run_program() };
     }
     if let Some(part) =
         arguments.iter().find(|argument| ["burst", "agent", "dense"].contains(&argument.as_str()))
