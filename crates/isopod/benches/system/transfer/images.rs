@@ -87,12 +87,10 @@ impl Image {
         let corpus = corpus()?;
         let key =
             Sha256::new().chain_update(format!("{FORMAT} {compression:?} {layers:?}")).chain_update(&corpus);
-        let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into());
-        let cache = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(target).join("bench-images");
+        let cache = cache_directory()?;
         let storage = cache.join(format!("{:x}", key.finalize()));
         if !storage.exists() {
             println!("building an image in {}", storage.display());
-            fs::create_dir_all(&cache)?;
             let partial = tempfile::tempdir_in(&cache)?;
             build(partial.path(), layers, compression, &corpus)?;
             fs::rename(partial.keep(), &storage)?;
@@ -108,6 +106,14 @@ impl Image {
         }
         Ok(())
     }
+}
+
+/// Creates `target/bench-images`. Unlike `/tmp`, it is on a disk.
+pub(super) fn cache_directory() -> Result<PathBuf> {
+    let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into());
+    let cache = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(target).join("bench-images");
+    fs::create_dir_all(&cache)?;
+    Ok(cache)
 }
 
 /// Bytes that do not compress, and are the same in each run.

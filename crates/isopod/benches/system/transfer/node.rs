@@ -2,25 +2,28 @@
 //!
 //! The sandbox has nothing but this node and the benchmark, so its processes and its cgroup are read as a whole.
 
+use super::images::cache_directory;
 use crate::binary;
 use crate::load::{STEP_TIME_MAX, running};
 use crate::node::{IMAGE, cpu_seconds_with_children, field};
 use anyhow::{Context, Result, bail, ensure};
 use futures::{StreamExt, TryStreamExt};
 use isopod_host::cgroups::files;
-use isopod_testkit::{Cluster, ClusterOptions, Service, busybox, sandbox, until, upstream_node};
+use isopod_testkit::{Cluster, ClusterOptions, Service, busybox, run_ok, sandbox, until, upstream_node};
 use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use kube::api::{PostParams, WatchEvent, WatchParams};
 use serde_json::{Value, json};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, Instant};
-use tempfile::TempDir;
 
 const CONTAINERD: &str = "containerd-2.1";
 /// The executables of the pods, the client and the registry.
 const OTHER_PROGRAMS: [&str; 3] = ["busybox", "kubectl", "docker-registry"];
+/// The size of a node's sparse disk.
+const DISK_BYTES: u64 = 16 << 30;
 /// A pod that takes longer to start has failed, even with a pull.
 const START_TIME_MAX: Duration = Duration::from_secs(280);
 
@@ -34,22 +37,21 @@ pub(super) enum Runtime {
 pub(super) struct Node {
     pub(super) cluster: Cluster,
     containerd: Option<Service>,
-    /// Has containerd's files and the pods' logs, which the sandbox's `/var/log` would keep in memory.
-    pub(super) directory: TempDir,
+    /// Has containerd's files and the pods' logs.
+    pub(super) directory: PathBuf,
 }
 
 impl Node {
     /// Starts a node that has [`IMAGE`], and waits until it takes pods.
     pub(super) fn start(runtime: Runtime) -> Result<Self> {
-        let directory = tempfile::tempdir()?;
-        let path = directory.path();
-        // Neither a full disk nor a rotation may remove what is checked afterwards.
-        let flags = vec![
-            "--kubelet-arg=image-gc-high-threshold=100".to_owned(),
-            "--kubelet-arg=container-log-max-size=100Gi".to_owned(),
-            format!("--kubelet-arg=pod-logs-dir={}/logs", path.display()),
-        ];
-        let mut cluster = Cluster::prepare(binary(), &ClusterOptions { flags })?;
+        let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+        mount_new_filesystem(cluster.directory.path())?;
+        let directory = cluster.directory.path().join("node");
+        let path = directory.as_path();
+        fs::create_dir(path)?;
+        // The sandbox's `/var/log` is in memory, and a rotation would remove what is checked afterwards.
+        cluster.add_flag(&format!("--kubelet-arg=pod-logs-dir={}/logs", path.display()));
+        cluster.add_flag("--kubelet-arg=container-log-max-size=100Gi");
         let containerd = match runtime {
             Runtime::BuiltIn => {
                 cluster.import(&busybox(IMAGE)?.write(path)?)?;
@@ -77,7 +79,7 @@ impl Node {
     pub(super) fn print_logs(&self) {
         eprintln!("--- the server's log ends with\n{}", self.cluster.log_tail());
         if self.containerd.is_some() {
-            let log = sandbox::log_tail(&self.directory.path().join("containerd.log"));
+            let log = sandbox::log_tail(&self.directory.join("containerd.log"));
             eprintln!("--- containerd's log ends with\n{log}");
         }
     }
@@ -122,6 +124,24 @@ impl Node {
     pub(super) fn shell(&self, pod: &str, script: &str) -> Result<String> {
         self.cluster.kubectl(&["exec", pod, "--", "sh", "-ec", script])
     }
+}
+
+/// Mounts an empty ext4 on a loop device, whose file has no name and goes with the mount.
+///
+/// On the machine's own filesystem, a sync would wait for other programs' writes, and removing 100,000 files takes
+/// minutes if each one is discarded.
+fn mount_new_filesystem(point: &Path) -> Result<()> {
+    let disk = tempfile::NamedTempFile::new_in(cache_directory()?)?;
+    disk.as_file().set_len(DISK_BYTES)?;
+    let lazily = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
+    run_ok(Command::new("mke2fs").args(["-q", "-t", "ext4", "-b", "4096", "-E", lazily]).arg(disk.path()))?;
+    // With direct I/O, the data passes through the page cache only once.
+    let attach = ["--find", "--show", "--direct-io=on", "--sector-size=4096"];
+    let device = run_ok(Command::new("losetup").args(attach).arg(disk.path()))?;
+    let mounted = run_ok(Command::new("mount").args(["-o", "noinit_itable", device.trim()]).arg(point));
+    // The kernel defers this while the device is mounted.
+    run_ok(Command::new("losetup").args(["--detach", device.trim()]))?;
+    mounted.map(drop)
 }
 
 /// A pod with one container that runs a shell script. It has the restart policy `Always`, since the kubelet delays the

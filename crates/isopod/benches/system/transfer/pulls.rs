@@ -51,7 +51,7 @@ struct Registry<'a> {
 
 impl<'a> Registry<'a> {
     fn start(node: &'a Node, image: &'a Image) -> Result<Self> {
-        let (host, directory) = (&node.cluster.host, node.directory.path());
+        let (host, directory) = (&node.cluster.host, &node.directory);
         let config = json!({"version": "0.1", "http": {"addr": REGISTRY},
             "storage": {"filesystem": {"rootdirectory": image.storage}}});
         let file = directory.join("registry.yml");

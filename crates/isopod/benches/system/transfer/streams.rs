@@ -34,7 +34,7 @@ const BARE_STARTS: u32 = 20;
 
 /// Starts the pod [`SOURCE`], in which [`BLOCK`] has this content.
 fn start_source(node: &Node, block: &[u8], script: &str) -> Result<()> {
-    let file = node.directory.path().join("block");
+    let file = node.directory.join("block");
     fs::write(&file, block)?;
     let mut pod = pod(SOURCE, IMAGE, script);
     pod["spec"]["volumes"] = json!([{"name": "block", "hostPath": {"path": file}}]);
