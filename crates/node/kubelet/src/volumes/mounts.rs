@@ -1,8 +1,11 @@
 //! Mounting and unmounting below a pod's directory.
 
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+use nix::dir::Dir;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
@@ -23,7 +26,7 @@ const BIND_OPTIONS: [(&str, MsFlags, FsFlags, &str); 8] = [
 ];
 
 /// A tree with more entries is looked up in the mount table.
-const WALKED_MAX: usize = 128;
+const WALKED_MAX: usize = 1024;
 
 /// A failed mount or unmount.
 #[derive(Debug, thiserror::Error)]
@@ -151,7 +154,7 @@ fn crosses_into_mount(path: &Path) -> Option<bool> {
 
 /// Mount points at or below a path, resolved, the deepest first. Stacked mounts are listed once each.
 pub(crate) fn below(root: &Path) -> Vec<PathBuf> {
-    if is_free_of_mounts(root) {
+    if outermost(root).is_some_and(|points| points.is_empty()) {
         return Vec::new();
     }
     let mut out = isopod_host::mounts::points_below(&resolve_parent(root)).unwrap_or_default();
@@ -160,27 +163,51 @@ pub(crate) fn below(root: &Path) -> Vec<PathBuf> {
     out
 }
 
-/// Whether a small tree is seen to have no mount point, which is faster than reading the table of a full node.
-fn is_free_of_mounts(root: &Path) -> bool {
-    let mut paths = vec![root.to_owned()];
-    for _ in 0..WALKED_MAX {
-        let Some(path) = paths.pop() else { return true };
-        if crosses_into_mount(&path) != Some(false) {
-            return false;
-        }
-        if path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
-            let entries =
-                path.read_dir().and_then(|entries| entries.take(WALKED_MAX).collect::<io::Result<Vec<_>>>());
-            let Ok(entries) = entries else { return false };
-            paths.extend(entries.iter().map(std::fs::DirEntry::path));
+/// The mount points at or below a path that are inside no other, resolved; `None` for a large tree or after an error.
+/// Walking a small tree is faster than reading the table of a full node. It enters no mount and follows no symlink.
+fn outermost(root: &Path) -> Option<Vec<PathBuf>> {
+    let root = resolve_parent(root);
+    let above = root.parent()?;
+    let start = match open(above, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()) {
+        Err(nix::Error::ENOENT) => return Some(Vec::new()),
+        opened => opened.ok()?,
+    };
+    let how = OpenHow::new()
+        .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_NO_XDEV | ResolveFlag::RESOLVE_NO_SYMLINKS);
+    let (mut paths, mut points, mut listed) = (vec![PathBuf::from(root.file_name()?)], Vec::new(), 0);
+    while let Some(path) = paths.pop() {
+        let mut dir = match openat2(&start, &path, how) {
+            Err(nix::Error::ENOTDIR | nix::Error::ENOENT) => continue,
+            Err(nix::Error::EXDEV) => {
+                points.push(above.join(path));
+                continue;
+            }
+            opened => opened.and_then(Dir::from_fd).ok()?,
+        };
+        for entry in dir.iter() {
+            let entry = entry.ok().filter(|_| listed < WALKED_MAX)?;
+            let name = OsStr::from_bytes(entry.file_name().to_bytes());
+            if name != "." && name != ".." {
+                paths.push(path.join(name));
+                listed += 1;
+            }
         }
     }
-    false
+    Some(points)
 }
 
 /// Unmounts everything at or below a path. Busy mounts are detached lazily.
 pub(crate) fn unmount_below(root: &Path) -> Result<(), MountError> {
-    unmount(&below(root))
+    // This fails for a mount that is busy or has others below it, and may uncover more.
+    let unmount_plainly = |path: &PathBuf| umount2(path, MntFlags::UMOUNT_NOFOLLOW).is_ok();
+    loop {
+        match outermost(root) {
+            Some(points) if points.is_empty() => return Ok(()),
+            Some(points) if points.iter().all(unmount_plainly) => {}
+            Some(_) | None => return unmount(&below(root)),
+        }
+    }
 }
 
 /// Unmounts everything below the directory of a stopped node, so that removing it cannot delete mounted data. The
@@ -247,12 +274,35 @@ mod tests {
             let dir = SymlinkedDir::new();
             let (pod, volume) = (dir.at("real/pod"), dir.at("real/pod/volume"));
             (0..files).for_each(|name| fs::write(pod.join(name.to_string()), "").unwrap());
-            assert_eq!((is_free_of_mounts(&pod), below(&pod).len()), (files == 0, 0));
+            assert_eq!((outermost(&pod), below(&pod).len()), ((files == 0).then(Vec::new), 0));
             tmpfs(&volume, None).unwrap();
             let found = (below(&pod), crosses_into_mount(&volume), remove_tree(&pod).is_err());
             unmount_below(&pod).unwrap();
             assert_eq!(found, (vec![resolve(&volume)], Some(true), true));
         }
+    }
+
+    #[test]
+    fn mounts_without_submounts_are_unmounted_without_the_mount_table() {
+        let dir = SymlinkedDir::new();
+        let (pod, volume, file) = (dir.at("real/pod"), dir.at("real/pod/volume"), dir.at("real/pod/file"));
+        let outside = dir.at("real/outside");
+        fs::create_dir(&outside).unwrap();
+        fs::write(&file, "").unwrap();
+        symlink(&outside, pod.join("link")).unwrap();
+        // The mount namespace is this thread's alone.
+        let left = std::thread::spawn(move || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+            let none = None::<&str>;
+            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+            for path in [Path::new("/proc"), &volume, &volume, &outside] {
+                mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), none).unwrap();
+            }
+            bind(&file, &file).unwrap();
+            unmount_below(&pod).unwrap();
+            [volume, file, outside].map(|path| is_mount_point(&path))
+        });
+        assert_eq!(left.join().unwrap(), [false, false, true]);
     }
 
     /// A directory `real` and a symlink `link` to it.
