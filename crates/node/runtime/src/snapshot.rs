@@ -208,7 +208,10 @@ fn overlay(
     };
     if let Some(dir) = &dir {
         let number = dir.as_raw_fd();
-        options = format!(",upperdir=/proc/self/fd/{number}/upper,workdir=/proc/self/fd/{number}/work");
+        // Without `volatile`, each unmount would sync the whole filesystem of the data directory. A writable layer is
+        // never mounted again, so nothing needs it after a power failure.
+        options =
+            format!(",upperdir=/proc/self/fd/{number}/upper,workdir=/proc/self/fd/{number}/work,volatile");
     } else if let [only] = lower.as_slice() {
         // Without an upper directory overlayfs needs two layers, so a single one is bind-mounted.
         return bind(Path::new(only), target, MsFlags::MS_RDONLY);
