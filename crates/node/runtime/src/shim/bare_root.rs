@@ -14,16 +14,19 @@
 //! | `/proc`, `/sys` | the host's: without them the kernel lets the pod's root user mount neither |
 //! | `/bundle` | the OCI spec |
 
-use std::os::fd::AsFd;
+use std::fs::File;
+use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-use nix::mount::{MntFlags, umount2};
-use nix::unistd::{chdir, pivot_root};
+use nix::mount::{MsFlags, mount};
 use serde::{Deserialize, Serialize};
 
 use super::error::{FailedTo, ShimError};
-use super::stage::{self, STAGING, Tree};
+use super::mount_namespace::{MountNamespace, Origin, change_root};
+use super::rootfs::is_dir;
+use super::stage::{self, STAGING};
 use crate::spec::StagedMount;
+use crate::trees;
 
 /// The file in a bundle that holds a [`BareRoot`].
 pub(crate) const BARE_ROOT: &str = "root.json";
@@ -48,26 +51,56 @@ pub(crate) fn enter(bundle: &Path, shim_dir: &Path) -> Result<PathBuf, ShimError
         Err(e) => return Err(e).failed_to(format_args!("read {BARE_ROOT}")),
     };
     let root: BareRoot = serde_json::from_slice(&bytes).failed_to(format_args!("read {BARE_ROOT}"))?;
-    let userns = std::fs::File::open(&root.userns)
+    let userns = File::open(&root.userns)
         .failed_to(format_args!("open the user namespace {}", root.userns.display()))?;
     let always = [("/proc", "/proc"), ("/sys", "/sys")].map(|(from, to)| StagedMount::plain(from, to));
     let for_us = [StagedMount::plain(bundle, "/bundle")];
     let staged: Vec<StagedMount> = always.into_iter().chain(for_us).chain(root.staged).collect();
-    // Clone while still in the host's mount namespace, so that later host mounts propagate to the container.
-    let trees = staged
-        .iter()
-        .map(|staged| Tree::open(staged, Some(userns.as_fd())))
-        .collect::<Result<Vec<_>, _>>()?;
-    let new = shim_dir.join(STAGING);
-    stage::own_mounts(&new, "mode=0755")?;
-    for (staged, tree) in staged.iter().zip(trees) {
-        let target = staged.target.strip_prefix("/").unwrap_or(&staged.target);
-        tree.put(&new.join(target))?;
+    let namespace = MountNamespace::create(Origin::Template)?;
+    let clone_all = || staged.iter().map(|staged| clone(staged, &userns)).collect::<Result<Vec<_>, _>>();
+    let clones = namespace.on_node(clone_all).failed_to("reach the node's mounts")??;
+    let staging = shim_dir.join(STAGING);
+    let new = namespace.mount_point(&staging);
+    mount_tmpfs(new)?;
+    for (staged, tree) in staged.iter().zip(clones) {
+        let target = new.join(staged.target.strip_prefix("/").unwrap_or(&staged.target));
+        create_mount_point(&tree, &target).failed_to(format_args!("create {}", target.display()))?;
+        match trees::attach(&tree, &target) {
+            Err(nix::Error::ELOOP) => {
+                let tree = namespace.on_node_copy(|| clone(staged, &userns));
+                trees::attach(&tree.failed_to("copy the node's mounts")??, &target)
+            }
+            attached => attached,
+        }
+        .failed_to(format_args!("mount {}", staged.source.display()))?;
     }
-    chdir(&new)
-        .and_then(|()| pivot_root(".", "."))
-        .and_then(|()| umount2(".", MntFlags::MNT_DETACH))
-        .and_then(|()| chdir("/"))
-        .failed_to(format_args!("change root to {}", new.display()))?;
+    change_root(new)?;
     Ok(PathBuf::from("/bundle"))
+}
+
+/// A detached clone of the mounts at a source, idmapped if `staged` requests that.
+fn clone(staged: &StagedMount, userns: &File) -> Result<OwnedFd, ShimError> {
+    let tree = trees::clone_tree(&stage::open_source(staged)?)
+        .failed_to(format_args!("clone the mounts at {}", staged.source.display()))?;
+    if staged.mapped {
+        trees::map_ids(&tree, userns.as_fd())
+            .map_err(|source| ShimError::IdmapUnsupported { path: staged.source.clone(), source })?;
+    }
+    Ok(tree)
+}
+
+/// Mounts a tmpfs that the host does not see.
+fn mount_tmpfs(dir: &Path) -> Result<(), ShimError> {
+    let none: Option<&str> = None;
+    mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)
+        .failed_to("stop mount propagation to the host")?;
+    std::fs::create_dir_all(dir).failed_to(format_args!("create {}", dir.display()))?;
+    let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
+    mount(Some("isopod"), dir, Some("tmpfs"), flags, Some("mode=0755"))
+        .failed_to(format_args!("mount {}", dir.display()))
+}
+
+fn create_mount_point(tree: &OwnedFd, target: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(target.parent().unwrap_or(target))?;
+    if is_dir(tree)? { std::fs::create_dir_all(target) } else { File::create(target).map(drop) }
 }

@@ -87,7 +87,6 @@ pub(crate) fn create(
     dir: &Path,
     cgroups: &Cgroups,
 ) -> Result<(), ShimError> {
-    super::stage::stage(Path::new(&start.bundle), dir)?;
     let bundle = super::bare_root::enter(Path::new(&start.bundle), dir)?;
     // A bare root has only the hierarchies below `/sys`.
     let cgroups = if bundle == Path::new(&start.bundle) { cgroups.mounted() } else { Cgroups::detect()? };

@@ -10,8 +10,6 @@ pub(crate) enum ShimError {
     /// `action` is a verb and its object, such as "open /dev/null".
     #[error("failed to {action}: {source}")]
     Operation { action: String, source: Box<dyn std::error::Error + Send + Sync> },
-    #[error("{} was replaced after it was checked", path.display())]
-    SourceReplaced { path: PathBuf },
     #[error(
         "the filesystem of {} does not support idmapped mounts, which a user namespace requires: {source}",
         path.display()

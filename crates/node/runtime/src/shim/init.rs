@@ -28,12 +28,14 @@ use serde::{Deserialize, Serialize};
 
 use super::create::Stdio;
 use super::device_filter;
+use super::mount_namespace::{MountNamespace, Origin};
 use super::process::{self, PreparedProcess, process_of};
 use super::protocol::{Start, receive};
 use super::rootfs::Rootfs;
 use super::seccomp::Filter;
 use crate::cgroup::{Cgroups, V1Resources};
 use crate::error::{Context, Error};
+use crate::spec::StagedMount;
 
 /// Longest error that is passed on, in characters: a message must fit what `receive` reads at once.
 const MESSAGE_CHARS_MAX: usize = 1024;
@@ -61,6 +63,7 @@ struct Container<'a> {
     spec: &'a Spec,
     linux: &'a Linux,
     filter: Option<Filter>,
+    staged: Vec<StagedMount>,
     cgroups: Cgroups,
 }
 
@@ -75,8 +78,8 @@ pub(super) fn start(
     let spec = Spec::load(bundle.join("config.json"))
         .map_err(|e| Error::Invalid(format!("failed to read the OCI spec: {}", chain(&e))))?;
     let linux = spec.linux().as_ref().ok_or_else(|| Error::invalid("the OCI spec has no linux section"))?;
-    let container =
-        Container { start, bundle, spec: &spec, linux, filter: Filter::of(&spec, bundle)?, cgroups };
+    let (filter, staged) = (Filter::of(&spec, bundle)?, super::stage::read(bundle)?);
+    let container = Container { start, bundle, spec: &spec, linux, filter, staged, cgroups };
     nix::sys::prctl::set_dumpable(false).what(|| "make the process non-dumpable".to_owned())?;
     let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)
         .what(|| "create a socket pair".to_owned())?;
@@ -85,9 +88,9 @@ pub(super) fn start(
         return container.supervise(&ours);
     }
     drop(ours);
-    let outcome = container.enter().and_then(|()| match fork_sibling()? {
+    let outcome = container.enter().and_then(|namespace| match fork_sibling()? {
         Some(pid) => send(&theirs, &Message::Forked { pid }),
-        None => container.init(stdio, &theirs, shim),
+        None => container.init(namespace, stdio, &theirs, shim),
     });
     if let Err(e) = &outcome {
         let message = e.to_string().chars().take(MESSAGE_CHARS_MAX).collect();
@@ -126,7 +129,7 @@ impl Container<'_> {
     }
 
     /// The intermediate process's part: what needs the host's root comes before the user namespace.
-    fn enter(&self) -> Result<(), Error> {
+    fn enter(&self) -> Result<MountNamespace, Error> {
         let process = process_of(self.spec)?;
         if let Some(score) = process.oom_score_adj() {
             std::fs::write("/proc/self/oom_score_adj", score.to_string())
@@ -148,6 +151,10 @@ impl Container<'_> {
             return Err(Error::invalid("the OCI spec has no new mount namespace"));
         }
         process::set_rlimits(process)?;
+        // A pod's root user cannot enter the template, and starts in a bare root, which has few mounts.
+        let has_bare_root = joined.iter().any(|(flag, ..)| *flag == CloneFlags::CLONE_NEWUSER);
+        let has_hooks = self.spec.hooks().is_some();
+        let origin = if has_bare_root || has_hooks { Origin::Current } else { Origin::Template };
         joined.sort_by_key(|(flag, ..)| *flag != CloneFlags::CLONE_NEWUSER);
         for (flag, path, file) in joined {
             setns(file, flag).what(|| format!("enter the namespace {}", path.display()))?;
@@ -155,7 +162,8 @@ impl Container<'_> {
                 process::become_root()?;
             }
         }
-        unshare(new).what(|| "create namespaces".to_owned())
+        unshare(new - CloneFlags::CLONE_NEWNS).what(|| "create namespaces".to_owned())?;
+        MountNamespace::create(origin)
     }
 
     fn enter_cgroup(&self) -> Result<(), Error> {
@@ -200,11 +208,17 @@ impl Container<'_> {
     }
 
     /// Init's part; returns only if it fails.
-    fn init(&self, stdio: Stdio, creator: &OwnedFd, shim: &OwnedFd) -> Result<(), Error> {
+    fn init(
+        &self,
+        namespace: MountNamespace,
+        stdio: Stdio,
+        creator: &OwnedFd,
+        shim: &OwnedFd,
+    ) -> Result<(), Error> {
         let process = process_of(self.spec)?;
         nix::unistd::setsid().what(|| "start a session".to_owned())?;
         let mask = umask(Mode::empty());
-        let rootfs = Rootfs::mount(self.spec, &self.cgroups, &self.start.cgroup)?;
+        let rootfs = Rootfs::mount(self.spec, namespace, &self.staged, &self.cgroups, &self.start.cgroup)?;
         umask(mask);
         send(creator, &Message::Mounted)?;
         let Some(Message::Continue) = next_message(creator)? else {

@@ -18,6 +18,7 @@ mod gvisor;
 mod init;
 mod keyring;
 mod logs;
+mod mount_namespace;
 mod parent;
 mod process;
 pub(crate) mod protocol;

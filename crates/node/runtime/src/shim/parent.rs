@@ -1,7 +1,8 @@
 //! The process from which a runtime's shims are forked.
 //!
 //! Loading the binary relocates megabytes of its data. Forks share those pages, where processes that each executed it
-//! would have a copy. They also inherit the cgroup and the parsed mount table, which grows with the node's pods.
+//! would have a copy. They also inherit the cgroup, the parsed mount table, which grows with the node's pods, and the
+//! template of [mount namespaces](super::mount_namespace).
 //!
 //! The parent's stdin is a socket to the [launcher](crate::launcher), and it exits when that is closed. Each packet has
 //! the directory of a new shim, with the descriptors for its stdin and stdout.
@@ -28,6 +29,7 @@ pub(super) fn is_started() -> bool {
 
 /// Returns in each new shim with its directory, and in the parent with `None` when it is no longer needed.
 pub(super) fn fork_shims() -> Result<Option<PathBuf>, ShimError> {
+    super::mount_namespace::create_template();
     // The kernel then reaps the children.
     set_child_action(SigHandler::SigIgn)?;
     loop {

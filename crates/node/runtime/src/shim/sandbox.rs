@@ -16,6 +16,7 @@ use nix::sys::stat::Mode;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{ForkResult, Pid, Uid, fork, seteuid, setsid};
 
+use super::mount_namespace::{MountNamespace, Origin, change_root};
 use super::protocol::{Setup, USERNS};
 use crate::error::{Context, Error};
 use crate::userns::Holder;
@@ -186,15 +187,13 @@ fn confine(dir: &Path) -> Result<(), Error> {
     nix::unistd::dup2_stdin(&null).what(|| "close stdio".to_owned())?;
     nix::unistd::dup2_stdout(&null).what(|| "close stdio".to_owned())?;
     let none: Option<&str> = None;
-    unshare(CloneFlags::CLONE_NEWNS).what(|| "create a mount namespace".to_owned())?;
+    let dir = MountNamespace::create(Origin::Template)?.mount_point(dir);
     mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none)
         .what(|| "make mounts private".to_owned())?;
     let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC;
     mount(Some("tmpfs"), dir, Some("tmpfs"), flags, Some("size=0k,mode=555"))
         .what(|| format!("mount an empty root at {}", dir.display()))?;
-    nix::unistd::chdir(dir).what(|| format!("enter {}", dir.display()))?;
-    nix::unistd::pivot_root(".", ".").what(|| "change root".to_owned())?;
-    nix::mount::umount2(".", nix::mount::MntFlags::MNT_DETACH).what(|| "detach the old root".to_owned())
+    change_root(dir)
 }
 
 fn drop_privileges() -> Result<(), Error> {

@@ -82,8 +82,7 @@ pub(crate) enum Staging {
     BareRoot,
 }
 
-/// A mount source that the shim attaches at `target`, in a private mount namespace, before the OCI runtime uses it. See
-/// `shim/stage.rs`.
+/// A mount source that the OCI spec has as `target`, and that the shim opens. See `shim/stage.rs`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StagedMount {
     pub(crate) source: PathBuf,

@@ -44,7 +44,7 @@ pub(super) fn mounts(
     // The runtime's own sources are staged only in a minimal root.
     let (of_runtime, of_pod) = match &input.staging {
         Staging::None => (None, None),
-        // All or none, since the staging namespace receives no further host mounts.
+        // All or none, since the staging namespace of an older shim receives no further host mounts.
         Staging::Checked(dir) => (None, (!identities.is_empty()).then_some(dir.as_path())),
         Staging::BareRoot => (Some(Path::new("/m")), Some(Path::new("/v"))),
     };

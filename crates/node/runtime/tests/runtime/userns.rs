@@ -16,7 +16,10 @@ fn ids() -> Vec<IdMapping> {
 }
 
 /// A sandbox with a user namespace, and other changes to its namespaces.
-fn with_users(mut config: PodSandboxConfig, change: impl FnOnce(&mut NamespaceOption)) -> PodSandboxConfig {
+pub(crate) fn with_users(
+    mut config: PodSandboxConfig,
+    change: impl FnOnce(&mut NamespaceOption),
+) -> PodSandboxConfig {
     let mut options = NamespaceOption {
         pid: NamespaceMode::Container as i32,
         userns_options: Some(UserNamespace { mode: NamespaceMode::Pod as i32, uids: ids(), gids: ids() }),

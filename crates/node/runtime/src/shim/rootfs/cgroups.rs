@@ -14,11 +14,13 @@ use nix::unistd::symlinkat;
 
 use super::mounts::{self, options_of};
 use super::root::Root;
+use super::sources::Sources;
 use crate::error::{Context, Error};
 
 /// Mounts the cgroups, which are given by the name of their hierarchy. Returns the tmpfs if it is to become read-only.
 pub(super) fn mount_v1(
     root: &mut Root,
+    sources: &Sources<'_>,
     spec: &Spec,
     wanted: &Mount,
     groups: &[(&str, PathBuf)],
@@ -28,13 +30,14 @@ pub(super) fn mount_v1(
     let mut options = Vec::from(["nosuid", "noexec", "nodev", "mode=755"].map(str::to_owned));
     let label = spec.linux().as_ref().and_then(|linux| linux.mount_label().as_ref());
     options.extend(label.map(|label| format!("context={label}")));
-    mounts::mount(root, &entry("tmpfs", Path::new("tmpfs"), top, options), &[])?;
+    mounts::mount(root, sources, &entry("tmpfs", Path::new("tmpfs"), top, options), &[])?;
     let dir = root.open(top).what(what)?;
     let mut options = wanted.options().clone().unwrap_or_default();
     options.push("bind".to_owned());
     // The container may have no cgroup in a hierarchy that sets no limits.
-    for (name, group) in groups.iter().filter(|(_, group)| group.exists()) {
-        mounts::mount(root, &entry("bind", group, &top.join(name), options.clone()), &[])?;
+    let existing = || groups.iter().filter(|(_, group)| group.exists()).collect::<Vec<_>>();
+    for (name, group) in sources.namespace.on_node(existing).what(what)? {
+        mounts::mount(root, sources, &entry("bind", group, &top.join(name), options.clone()), &[])?;
         link_controllers(&dir, name).what(what)?;
     }
     let is_readonly = options_of(wanted).attributes & libc::MOUNT_ATTR_RDONLY != 0;

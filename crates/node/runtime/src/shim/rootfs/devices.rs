@@ -8,8 +8,9 @@ use nix::libc;
 use nix::sys::stat::{Mode, SFlag, fstat, makedev, mknodat};
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, symlinkat, unlinkat};
 
-use super::root::{Kind, Root, open_path};
+use super::root::{Kind, Root, clone_file, open_path};
 use crate::error::{Context, Error};
+use crate::shim::mount_namespace::MountNamespace;
 
 /// The character devices of every container, with major and minor number.
 const DEFAULT: [(&str, u64, u64); 6] = [
@@ -39,7 +40,12 @@ struct Node<'a> {
 }
 
 /// Creates the spec's devices and the default ones. A volume at `/dev` is left as it is.
-pub(super) fn create(root: &Root, devices: &[LinuxDevice], dev_is_volume: bool) -> Result<(), Error> {
+pub(super) fn create(
+    root: &Root,
+    namespace: &MountNamespace,
+    devices: &[LinuxDevice],
+    dev_is_volume: bool,
+) -> Result<(), Error> {
     let default = DEFAULT.map(|(path, major, minor)| Node {
         path: Path::new(path),
         kind: SFlag::S_IFCHR,
@@ -53,23 +59,23 @@ pub(super) fn create(root: &Root, devices: &[LinuxDevice], dev_is_volume: bool) 
         let is_skipped =
             node.path == Path::new("/dev/ptmx") || dev_is_volume && node.path.starts_with("/dev");
         if !is_skipped {
-            node.create(root).what(|| format!("create the device {}", node.path.display()))?;
+            node.create(root, namespace).what(|| format!("create the device {}", node.path.display()))?;
         }
     }
     if dev_is_volume {
         return Ok(());
     }
-    create_links(root).what(|| "create the symlinks in /dev".to_owned())
+    create_links(root, namespace).what(|| "create the symlinks in /dev".to_owned())
 }
 
-fn create_links(root: &Root) -> nix::Result<()> {
+fn create_links(root: &Root, namespace: &MountNamespace) -> nix::Result<()> {
     let dev = root.open(Path::new("/dev"))?;
     match unlinkat(&dev, "ptmx", UnlinkatFlags::NoRemoveDir) {
         // EBUSY: a volume is mounted there.
         Ok(()) | Err(nix::Error::ENOENT | nix::Error::EBUSY) => {}
         Err(e) => return Err(e),
     }
-    let core = Path::new("/proc/kcore").exists().then_some(("core", "/proc/kcore"));
+    let core = namespace.on_node(|| Path::new("/proc/kcore").exists())?.then_some(("core", "/proc/kcore"));
     for (name, target) in LINKS.into_iter().chain(core) {
         match symlinkat(target, &dev, name) {
             Ok(()) | Err(nix::Error::EEXIST) => {}
@@ -95,7 +101,7 @@ impl<'a> Node<'a> {
         }
     }
 
-    fn create(&self, root: &Root) -> nix::Result<()> {
+    fn create(&self, root: &Root, namespace: &MountNamespace) -> nix::Result<()> {
         let (above, name) = self.path.parent().zip(self.path.file_name()).ok_or(nix::Error::EINVAL)?;
         let dir = root.create(above, Kind::Directory)?;
         match mknodat(&dir, name, self.kind, Mode::from_bits_truncate(self.mode), self.number) {
@@ -104,7 +110,8 @@ impl<'a> Node<'a> {
             Err(nix::Error::EEXIST) => return Ok(()),
             // In a user namespace the host's node is bound instead, and keeps its owner.
             Err(nix::Error::EPERM) => {
-                return root.bind_at(&open_path(self.path)?, &root.create(self.path, Kind::File)?);
+                let tree = namespace.on_node(|| clone_file(&open_path(self.path)?))??;
+                return root.attach(&tree, &root.create(self.path, Kind::File)?);
             }
             Err(e) => return Err(e),
         }

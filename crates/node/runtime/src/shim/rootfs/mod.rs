@@ -27,6 +27,7 @@ mod mounts;
 mod options;
 mod restricted;
 mod root;
+mod sources;
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
@@ -38,10 +39,14 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
 use nix::unistd::{chdir, fchdir, pivot_root};
 
+use super::mount_namespace::MountNamespace;
 use crate::cgroup::Cgroups;
 use crate::error::{Context, Error};
+use crate::spec::StagedMount;
 use crate::trees::{self, Depth};
-use root::{Kind, Root, is_dir};
+pub(super) use root::is_dir;
+use root::{Kind, Root};
+use sources::Sources;
 
 const NONE: Option<&str> = None;
 
@@ -62,9 +67,15 @@ impl AsFd for Rootfs<'_> {
 }
 
 impl<'a> Rootfs<'a> {
-    /// Makes the spec's mounts and devices. The calling process must be alone in a new mount namespace, with umask 0.
+    /// Makes the spec's mounts and devices. The calling process must be alone in `namespace`, with umask 0.
     /// `group` is its cgroup.
-    pub(super) fn mount(spec: &'a Spec, cgroups: &Cgroups, group: &str) -> Result<Self, Error> {
+    pub(super) fn mount(
+        spec: &'a Spec,
+        namespace: MountNamespace,
+        staged: &[StagedMount],
+        cgroups: &Cgroups,
+        group: &str,
+    ) -> Result<Self, Error> {
         let (Some(linux), Some(rootfs)) = (spec.linux(), spec.root()) else {
             return Err(Error::invalid("the OCI spec has no root or no linux section"));
         };
@@ -73,32 +84,45 @@ impl<'a> Rootfs<'a> {
             Some(name) => options::propagation(name)
                 .ok_or_else(|| Error::Invalid(format!("unknown rootfsPropagation {name:?}")))?,
         };
-        let is_shared = propagation.contains(MsFlags::MS_SHARED);
-        // Only clones of mounts that are still peers of the host's can propagate to it.
-        let (path, flags) = match is_shared {
-            true => (rootfs.path().as_path(), MsFlags::MS_PRIVATE),
-            false => (Path::new("/"), MsFlags::MS_SLAVE),
-        };
-        mount(NONE, path, NONE, flags | MsFlags::MS_REC, NONE)
-            .what(|| format!("stop mount propagation from {}", path.display()))?;
-        let mut root = Root::bind(rootfs.path())?;
+        let sources = Sources { namespace, staged, is_root_shared: propagation.contains(MsFlags::MS_SHARED) };
+        if sources.namespace.has_node_mounts() {
+            // Only clones of mounts that are still peers of the host's can propagate to it.
+            let (path, flags) = match sources.is_root_shared {
+                true => (rootfs.path().as_path(), MsFlags::MS_PRIVATE),
+                false => (Path::new("/"), MsFlags::MS_SLAVE),
+            };
+            mount(NONE, path, NONE, flags | MsFlags::MS_REC, NONE)
+                .what(|| format!("stop mount propagation from {}", path.display()))?;
+        }
+        let mut root = Root::bind(rootfs.path(), &sources)?;
         let namespaces: Vec<LinuxNamespaceType> =
             linux.namespaces().iter().flatten().map(|namespace| namespace.typ()).collect();
         let mounts = spec.mounts().as_deref().unwrap_or_default();
         let mut readonly_later = Vec::new();
         for wanted in mounts {
             if wanted.typ().as_deref() == Some("cgroup") && !cgroups.is_v2() {
-                readonly_later.extend(cgroups::mount_v1(&mut root, spec, wanted, &cgroups.v1_view(group))?);
+                readonly_later.extend(cgroups::mount_v1(
+                    &mut root,
+                    &sources,
+                    spec,
+                    wanted,
+                    &cgroups.v1_view(group),
+                )?);
             } else {
-                mounts::mount(&mut root, wanted, &namespaces)?;
+                mounts::mount(&mut root, &sources, wanted, &namespaces)?;
             }
         }
         let dev_is_volume = mounts.iter().any(|m| m.destination() == Path::new("/dev") && mounts::is_bind(m));
-        devices::create(&root, linux.devices().as_deref().unwrap_or_default(), dev_is_volume)?;
+        devices::create(
+            &root,
+            &sources.namespace,
+            linux.devices().as_deref().unwrap_or_default(),
+            dev_is_volume,
+        )?;
         Ok(Self { root, linux, readonly: rootfs.readonly() == Some(true), readonly_later, propagation })
     }
 
-    /// Makes it the root of the mount namespace, and detaches the host's.
+    /// Makes it the root of the mount namespace, and detaches the old root.
     pub(super) fn pivot(&self) -> Result<(), Error> {
         let what = || "pivot_root".to_owned();
         let old =

@@ -11,7 +11,8 @@ use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
 
 use super::options::Options;
 use super::restricted;
-use super::root::{Kind, Root, is_dir, open_path};
+use super::root::{Kind, Root, is_dir};
+use super::sources::Sources;
 use crate::error::{Context, Error};
 use crate::trees::{self, Depth};
 
@@ -44,39 +45,20 @@ pub(super) fn options_of(mount: &Mount) -> Options<'_> {
 
 /// Makes a mount, and its mount point if that is missing. `namespaces` are those that the container does not share with
 /// the node.
-pub(super) fn mount(root: &mut Root, mount: &Mount, namespaces: &[LinuxNamespaceType]) -> Result<(), Error> {
+pub(super) fn mount(
+    root: &mut Root,
+    sources: &Sources<'_>,
+    mount: &Mount,
+    namespaces: &[LinuxNamespaceType],
+) -> Result<(), Error> {
     let options = options_of(mount);
-    let (source, destination) = (mount.source().as_deref().unwrap_or(Path::new("none")), mount.destination());
-    let what = || format!("mount {} at {}", source.display(), destination.display());
+    let (destination, what) = (mount.destination(), || describe(mount));
     if let (Some(_), Some(unknown)) = (options.bind, options.data.first()) {
         return Err(Error::Invalid(format!("{}: unknown option {unknown:?}", what())));
     }
     let filesystem = mount.typ().as_deref().unwrap_or_default();
-    let tree = match (options.bind, filesystem) {
-        (Some(depth), _) => bind(source, depth, &options),
-        // `cgroups.rs` mounts cgroup v1.
-        (None, "cgroup") if namespaces.contains(&LinuxNamespaceType::Cgroup) => {
-            create("cgroup2", source, &options)
-        }
-        (None, "cgroup") => {
-            let private = Some(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
-            bind(
-                Path::new(CGROUP_V2),
-                Depth::Recursive,
-                &Options { propagation: private, ..options_of(mount) },
-            )
-        }
-        (None, _) => match create(filesystem, source, &options) {
-            Err(nix::Error::EPERM) if isopod_host::userns::current().is_some() => {
-                let has_pid_namespace = namespaces.contains(&LinuxNamespaceType::Pid);
-                let again =
-                    |attributes| create(filesystem, source, &Options { attributes, ..options_of(mount) });
-                restricted::substitute(filesystem, options.attributes, has_pid_namespace, &again)
-            }
-            created => created,
-        },
-    }
-    .what(what)?;
+    let open = || detached(sources, mount, namespaces);
+    let tree = sources.namespace.on_node(open).what(what)??;
     let kind = if is_dir(&tree).what(what)? { Kind::Directory } else { Kind::File };
     let target = root
         .create(destination, kind)
@@ -99,13 +81,67 @@ pub(super) fn mount(root: &mut Root, mount: &Mount, namespaces: &[LinuxNamespace
     if let Some(reason) = refusal {
         return Err(Error::Invalid(format!("{}: the mount point {reason}", what())));
     }
-    root.attach(&tree, &target).what(what)?;
+    match root.attach(&tree, &target) {
+        Err(nix::Error::ELOOP) => root.attach(&sources.namespace.on_node_copy(open).what(what)??, &target),
+        attached => attached,
+    }
+    .what(what)?;
     root.has_shared_volume |= options.propagation.is_some_and(|flags| flags.contains(MsFlags::MS_SHARED));
     Ok(())
 }
 
-fn bind(source: &Path, depth: Depth, options: &Options<'_>) -> nix::Result<OwnedFd> {
-    let tree = trees::clone(&open_path(source)?, depth)?;
+fn source_of(mount: &Mount) -> &Path {
+    mount.source().as_deref().unwrap_or(Path::new("none"))
+}
+
+fn describe(mount: &Mount) -> String {
+    format!("mount {} at {}", source_of(mount).display(), mount.destination().display())
+}
+
+/// The mount, not yet attached. It needs the node's mounts also for a new procfs or sysfs, which the kernel grants in a
+/// user namespace only beside a visible one.
+fn detached(
+    sources: &Sources<'_>,
+    mount: &Mount,
+    namespaces: &[LinuxNamespaceType],
+) -> Result<OwnedFd, Error> {
+    let (source, options, what) = (source_of(mount), options_of(mount), || describe(mount));
+    let filesystem = mount.typ().as_deref().unwrap_or_default();
+    match (options.bind, filesystem) {
+        (Some(depth), _) => bind(sources, &sources.open(source, what)?, depth, &options),
+        // `cgroups.rs` mounts cgroup v1.
+        (None, "cgroup") if namespaces.contains(&LinuxNamespaceType::Cgroup) => {
+            create("cgroup2", source, &options)
+        }
+        (None, "cgroup") => {
+            let private = Some(MsFlags::MS_PRIVATE | MsFlags::MS_REC);
+            bind(
+                sources,
+                &sources.open(Path::new(CGROUP_V2), what)?,
+                Depth::Recursive,
+                &Options { propagation: private, ..options_of(mount) },
+            )
+        }
+        (None, _) => match create(filesystem, source, &options) {
+            Err(nix::Error::EPERM) if isopod_host::userns::current().is_some() => {
+                let has_pid_namespace = namespaces.contains(&LinuxNamespaceType::Pid);
+                let again =
+                    |attributes| create(filesystem, source, &Options { attributes, ..options_of(mount) });
+                restricted::substitute(filesystem, options.attributes, has_pid_namespace, &again)
+            }
+            created => created,
+        },
+    }
+    .what(what)
+}
+
+fn bind(
+    sources: &Sources<'_>,
+    source: &OwnedFd,
+    depth: Depth,
+    options: &Options<'_>,
+) -> nix::Result<OwnedFd> {
+    let tree = sources.clone_mounts(source, depth)?;
     // A cloned mount is a peer of its source until its propagation is changed.
     trees::set_propagation(&tree, options.propagation.unwrap_or(MsFlags::MS_SLAVE | MsFlags::MS_REC))?;
     trees::set_attributes(&tree, options.attributes, Depth::Top)?;

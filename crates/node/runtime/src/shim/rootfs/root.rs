@@ -11,6 +11,7 @@ use nix::mount::MsFlags;
 use nix::sys::stat::{Mode, fstat, mkdirat};
 use rustix::fs::{AtFlags, StatxAttributes, StatxFlags, statx};
 
+use super::sources::Sources;
 use crate::error::{Context, Error};
 use crate::trees::{self, Depth};
 
@@ -42,13 +43,16 @@ impl AsFd for Root {
 }
 
 impl Root {
-    /// Mounts a directory on itself, as `pivot_root` needs it.
-    pub(super) fn bind(path: &Path) -> Result<Self, Error> {
+    /// Mounts a directory of the node in the container's namespace, as `pivot_root` needs it.
+    pub(super) fn bind(path: &Path, sources: &Sources<'_>) -> Result<Self, Error> {
         let what = || format!("bind the root filesystem {}", path.display());
-        let descriptors = open_path(Path::new("/proc/self/fd")).what(what)?;
-        let below = open_path(path).what(what)?;
-        let dir = trees::clone_tree(&below).what(what)?;
-        trees::attach_at(&dir, &below).what(what)?;
+        let open = || -> nix::Result<_> {
+            Ok((open_path(Path::new("/proc/self/fd"))?, trees::clone_tree(&open_path(path)?)?))
+        };
+        let (descriptors, dir) = sources.namespace.on_node(open).what(what)?.what(what)?;
+        let propagation = if sources.is_root_shared { MsFlags::MS_PRIVATE } else { MsFlags::MS_SLAVE };
+        trees::set_propagation(&dir, propagation | MsFlags::MS_REC).what(what)?;
+        trees::attach_at(&dir, &open_path(sources.namespace.mount_point(path)).what(what)?).what(what)?;
         Ok(Self { dir, descriptors, has_shared_volume: false })
     }
 
@@ -113,9 +117,7 @@ impl Root {
 
     /// Mounts one file on another.
     pub(super) fn bind_at(&self, source: &OwnedFd, target: &OwnedFd) -> nix::Result<()> {
-        let tree = trees::clone(source, Depth::Top)?;
-        trees::set_propagation(&tree, MsFlags::MS_SLAVE)?;
-        self.attach(&tree, target)
+        self.attach(&clone_file(source)?, target)
     }
 
     /// Attaches a detached mount, in this mount namespace only.
@@ -125,8 +127,8 @@ impl Root {
         };
         // The parent mount leaves its peer group for a moment.
         trees::set_propagation(&parent, MsFlags::MS_PRIVATE)?;
-        trees::attach_at(tree, target)?;
-        trees::copy_propagation(&peer, &parent)
+        let attached = trees::attach_at(tree, target);
+        trees::copy_propagation(&peer, &parent).and(attached)
     }
 
     /// The mount that holds `target`, and a clone that remembers its peer group. Nothing if that mount is private, or
@@ -168,11 +170,18 @@ fn mount_id(opened: &OwnedFd) -> nix::Result<(u64, bool)> {
     Ok((found.stx_mnt_id, found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT)))
 }
 
+/// A detached mount of one file, which propagates nothing to its source.
+pub(super) fn clone_file(source: &OwnedFd) -> nix::Result<OwnedFd> {
+    let tree = trees::clone(source, Depth::Top)?;
+    trees::set_propagation(&tree, MsFlags::MS_SLAVE)?;
+    Ok(tree)
+}
+
 /// Opens a path of the host with `O_PATH`.
 pub(super) fn open_path(path: &Path) -> nix::Result<OwnedFd> {
     open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())
 }
 
-pub(super) fn is_dir(opened: &OwnedFd) -> nix::Result<bool> {
+pub(in crate::shim) fn is_dir(opened: &OwnedFd) -> nix::Result<bool> {
     Ok(fstat(opened)?.st_mode & libc::S_IFMT == libc::S_IFDIR)
 }

@@ -3,6 +3,7 @@
 //! Needs root, `unshare`, and Debian's runc below `target/tools`.
 
 mod host;
+mod namespace;
 mod observe;
 mod runc;
 
