@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 pub enum Table {
     Node,
     NodeWithCrds,
+    Small,
     Releases,
     Push,
     Burst,

@@ -9,6 +9,7 @@
 //! `isopod why`; with `training`, the traffic for a PGO profile.
 //!
 //! `pulls` and `streams` compare the built-in runtime with containerd; [`transfer`] lists their arguments.
+//! With `small`, only the smallest memory limit for a server with pods is measured.
 
 mod crds;
 mod load;
@@ -16,6 +17,7 @@ mod node;
 mod pods;
 mod push;
 mod sleep;
+mod small;
 mod training;
 mod transfer;
 mod usage;
@@ -131,6 +133,9 @@ fn main() -> Result<()> {
             return sandbox::run_program();
         }
         return if part == "dense" { pods::dense() } else { pods::compare(part == "agent") };
+    }
+    if arguments.iter().any(|argument| argument == "small") {
+        return if sandbox::enter()? { small::measure(&arguments) } else { sandbox::run_program() };
     }
     println!("isopod on {} cores; server and client share them", std::thread::available_parallelism()?);
     if arguments.iter().any(|argument| argument == "metrics") {
