@@ -72,6 +72,7 @@ pub use images::{CredentialVerification, VerificationPolicyError};
 pub use isopod_kubelet_core::{
     cpuset, memory_qos, numa, reserve, shutdown as shutdown_periods, sysctl, thresholds,
 };
+pub use node::facts::memory_capacity;
 pub use pods::manifest::PodValidator;
 pub use root_links::SharedRootError;
 pub use start::{Dependencies, PodCidrObserver, run};

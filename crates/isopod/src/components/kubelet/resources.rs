@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use isopod_kubelet::cpuset::CpuSet;
 use isopod_kubelet::thresholds::{self, Threshold};
-use isopod_kubelet::{Config, Eviction, Reserve, ReservedGroup, reserve};
+use isopod_kubelet::{Config, Eviction, Placing, Reserve, ReservedGroup, reserve};
 
 /// Flags that are not set keep the kubelet's defaults.
 #[derive(Args, Debug, Clone, Default)]
@@ -39,8 +39,9 @@ pub(crate) struct Resources {
     #[arg(help_heading = "Reserved resources")]
     memory_reservation_policy: Option<String>,
     /// Hard eviction thresholds, which evict pods immediately; omitted signals have no threshold unless
-    /// --merge-default-eviction-settings is set [default: memory.available<100Mi, nodefs.available<5%,
-    /// nodefs.inodesFree<5%, imagefs.available<5%, imagefs.inodesFree<5%]
+    /// --merge-default-eviction-settings is set; on a small node, the default for memory is 5% of its memory
+    /// [default: memory.available<100Mi, nodefs.available<5%, nodefs.inodesFree<5%, imagefs.available<5%,
+    /// imagefs.inodesFree<5%]
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Eviction")]
     eviction_hard: Vec<String>,
     /// Soft eviction thresholds, which evict pods after a grace period
@@ -88,7 +89,7 @@ impl Resources {
         config.memory_qos.throttling_factor = self.memory_throttling_factor;
         config.memory_qos.is_tiered = self.memory_reservation_policy.as_deref() == Some("TieredReservation");
         self.set_apart(&mut config.reserve)?;
-        self.evict(&mut config.eviction)
+        self.evict(&mut config.eviction, &config.placing, isopod_kubelet::memory_capacity())
     }
 
     fn set_apart(&self, to: &mut Reserve) -> Result<()> {
@@ -135,7 +136,11 @@ impl Resources {
         Ok(())
     }
 
-    fn evict(&self, eviction: &mut Eviction) -> Result<()> {
+    fn evict(&self, eviction: &mut Eviction, placing: &Placing, memory_bytes: Option<u64>) -> Result<()> {
+        // The memory manager's `--reserved-memory` must add up to the threshold, which users take to be upstream's.
+        if let Some(bytes) = memory_bytes.filter(|_| placing.memory.is_none()) {
+            eviction.scale_to_memory(bytes);
+        }
         let hard = pairs("eviction-hard", &self.eviction_hard)?;
         let soft = pairs("eviction-soft", &self.eviction_soft)?;
         let grace = pairs("eviction-soft-grace-period", &self.eviction_soft_grace_period)?;
@@ -188,7 +193,9 @@ mod tests {
 
     fn eviction(words: &[&str]) -> Result<Vec<(Signal, Value, i64)>, String> {
         let mut eviction = Eviction::default();
-        parse_flags(words).evict(&mut eviction).map_err(|error| error.to_string())?;
+        parse_flags(words)
+            .evict(&mut eviction, &Placing::default(), None)
+            .map_err(|error| error.to_string())?;
         Ok(eviction.thresholds.iter().map(|t| (t.signal, t.value, t.grace_ms)).collect())
     }
 
@@ -214,6 +221,38 @@ mod tests {
                 .expect_err("no grace")
                 .contains("grace period")
         );
+    }
+
+    #[test]
+    fn only_the_default_memory_threshold_scales_down_on_a_small_node() {
+        let threshold = |words: &[&str], placing: &Placing, mebibytes: u64| {
+            let mut eviction = Eviction::default();
+            parse_flags(words).evict(&mut eviction, placing, Some(mebibytes << 20)).expect("thresholds");
+            let of_memory = eviction.thresholds.iter().filter(|t| t.signal == Signal::MemoryAvailable);
+            of_memory.map(|t| t.value.to_string()).collect::<Vec<_>>().join(" ")
+        };
+        let none = Placing::default();
+        let defaults = [16, 48, 512, 1999, 2000, 1 << 20].map(|mebibytes| threshold(&[], &none, mebibytes));
+        assert_eq!(defaults, ["1Mi", "2Mi", "25Mi", "99Mi", "100Mi", "100Mi"]);
+        let merge = "--merge-default-eviction-settings";
+        let cases: [(&[&str], &str); 5] = [
+            (&["--eviction-hard=memory.available<100Mi"], "100Mi"),
+            (&["--eviction-hard=memory.available<100Mi", merge], "100Mi"),
+            (&["--eviction-hard=pid.available<1%", merge], "25Mi"),
+            (&["--eviction-hard=pid.available<1%"], ""),
+            (
+                &[
+                    "--eviction-soft=memory.available<90Mi",
+                    "--eviction-soft-grace-period=memory.available=1s",
+                ],
+                "25Mi 90Mi",
+            ),
+        ];
+        for (words, wanted) in cases {
+            assert_eq!(threshold(words, &none, 512), wanted, "{words:?}");
+        }
+        let memory_manager = Placing { memory: Some(Default::default()), ..Placing::default() };
+        assert_eq!(threshold(&[], &memory_manager, 512), "100Mi");
     }
 
     #[test]

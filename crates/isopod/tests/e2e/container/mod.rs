@@ -129,6 +129,8 @@ fn start(cluster: &ContainerCluster) -> Result<()> {
     std::fs::write(podman.path("kubeconfig"), kubeconfig)?;
     cluster
         .expect("get node server -o jsonpath={.status.capacity.cpu},{.status.capacity.memory}", "900m,1Gi")?;
+    cluster.expect("get node server -o jsonpath={.status.allocatable.memory}", "973Mi")?;
+    cluster.expect("get --raw /api/v1/nodes/server/proxy/configz", r#""memory.available":"51Mi""#)?;
     podman.run("exec server isopod image import /out/busybox.tar")?;
     std::fs::write(podman.path("pod.yaml"), POD.replace("BUSYBOX", BUSYBOX))?;
     cluster.expect(&format!("apply -f {}", podman.path("pod.yaml").display()), "pod/web")?;

@@ -6,6 +6,9 @@ use isopod_kubelet_core::cpuset::CpuSet;
 use isopod_kubelet_core::resources::Amounts;
 use isopod_kubelet_core::thresholds::{Signal, Threshold, Value};
 
+/// In a container, active page cache is not available. A larger share would evict pods from a small node that runs well.
+const MEMORY_AVAILABLE_PERCENT_MAX: u64 = 5;
+
 /// Node-pressure eviction settings.
 #[derive(Clone, Debug)]
 pub struct Eviction {
@@ -30,6 +33,21 @@ impl Default for Eviction {
             thresholds: hard.into_iter().map(|(signal, value)| Threshold::hard(signal, value)).collect(),
             pressure_transition: Duration::from_secs(300),
             max_pod_grace_seconds: 0,
+        }
+    }
+}
+
+impl Eviction {
+    /// Lowers the threshold of `memory.available` to a share of the node's memory, in whole MiB. It is meant for the default:
+    /// upstream's 100 MiB would leave nothing of a small machine.
+    pub fn scale_to_memory(&mut self, capacity_bytes: u64) {
+        let mebibytes = (capacity_bytes >> 20) * MEMORY_AVAILABLE_PERCENT_MAX / 100;
+        let most = i64::try_from(mebibytes.max(1) << 20).unwrap_or(i64::MAX);
+        for threshold in &mut self.thresholds {
+            if let (Signal::MemoryAvailable, Value::Amount(bytes)) = (threshold.signal, &mut threshold.value)
+            {
+                *bytes = most.min(*bytes);
+            }
         }
     }
 }

@@ -70,6 +70,12 @@ pub(crate) fn memory() -> Option<Memory> {
     })
 }
 
+/// The memory capacity that a node here reports, in bytes.
+#[must_use]
+pub fn memory_capacity() -> Option<u64> {
+    memory().map(|memory| memory.capacity)
+}
+
 /// Size, free bytes, inodes and free inodes of the file system that holds a path.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Disk {

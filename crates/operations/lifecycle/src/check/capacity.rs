@@ -18,6 +18,9 @@ const SYSCTLS: [(&str, u64); 7] = [
 /// The connection to its shim, and a probe or a start in progress.
 const FILES_PER_POD: u64 = 6;
 
+/// The budget of the benchmark `system:small`.
+const MEMORY_MIB_MIN: u64 = 48;
+
 /// Something that has room for a number of pods.
 struct Limit {
     name: String,
@@ -42,7 +45,16 @@ pub(super) fn findings(machine: &Machine, is_server: bool) -> Vec<Finding> {
         pods: hard / FILES_PER_POD,
         remedy: "raise it, unless isopod has CAP_SYS_RESOURCE and does so itself".to_owned(),
     }));
-    warnings(limits, wanted)
+    let memory = isopod_kubelet::memory_capacity().and_then(low_memory);
+    warnings(limits, wanted).into_iter().chain(memory).collect()
+}
+
+fn low_memory(bytes: u64) -> Option<Finding> {
+    let problem = format!("the node has {} MiB", bytes >> 20);
+    let remedy =
+        format!("give the machine or its container at least {MEMORY_MIB_MIN} MiB, and what the pods need");
+    (bytes >> 20 < MEMORY_MIB_MIN)
+        .then(|| Finding { optional: true, ..Finding::new("memory", Some(problem), remedy) })
 }
 
 fn of_network(mask_size: Option<u8>, wanted: u64) -> Vec<Limit> {
@@ -69,6 +81,13 @@ fn warnings(limits: Vec<Limit>, wanted: u64) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn too_little_memory_is_a_warning() {
+        assert!(low_memory(48 << 20).is_none());
+        let finding = low_memory(40 << 20).unwrap();
+        assert!(finding.optional && finding.sentence().unwrap().starts_with("memory: the node has 40 MiB; "));
+    }
 
     #[test]
     fn only_the_network_limits_below_max_pods_are_named() {
