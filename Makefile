@@ -77,7 +77,7 @@ licences:
 lint-scripts: export PATH := $(PATH):$(CURDIR)/target/tools/actionlint/bin
 lint-scripts:
 	@scripts/install-deps lint
-	@shellcheck --severity=warning --external-sources install.sh $$(grep -l '^#!/bin/sh' $$(find scripts packaging -type f)) packaging/*.sh
+	@shellcheck --severity=warning --external-sources install.sh $$(grep -l '^#!/bin/sh' $$(find scripts packaging crates/isopod/link -type f)) packaging/*.sh
 	@actionlint .github/workflows/*.yml
 
 # The manual as a site in target/docs/site, with its links checked.

@@ -1,4 +1,4 @@
-//! Links isopod as one static binary, wherever it is built, and records its commit.
+//! Links isopod as one static binary, wherever it is built, orders its functions, and records its commit.
 //!
 //! In a checkout, `.cargo/config.toml` requests static linking. `cargo install` from elsewhere does not read that file,
 //! and a build script cannot enable the target feature. In that case, the C library names that the compiler would link
@@ -39,6 +39,10 @@ fn link_statically(directory: &Path) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
+fn linker() -> Command {
+    Command::new(env::var_os("RUSTC_LINKER").unwrap_or_else(|| "cc".into()))
+}
+
 /// Whether the linker finds libseccomp's archive, or somebody has said where it is.
 fn has_libseccomp() -> bool {
     const ARCHIVE: &str = "libseccomp.a";
@@ -47,8 +51,7 @@ fn has_libseccomp() -> bool {
         return true;
     }
     // Of a file that it does not find, the compiler prints the bare name. One that is not there will say so itself.
-    let linker = env::var_os("RUSTC_LINKER").unwrap_or_else(|| "cc".into());
-    let asked = Command::new(linker).arg(format!("-print-file-name={ARCHIVE}")).output();
+    let asked = linker().arg(format!("-print-file-name={ARCHIVE}")).output();
     asked.map_or(true, |answer| Path::new(String::from_utf8_lossy(&answer.stdout).trim()).is_absolute())
 }
 
@@ -67,6 +70,23 @@ fn source_commit() -> Option<String> {
         println!("cargo::rerun-if-changed={}", path.display());
     }
     Some(commit.hash)
+}
+
+/// Has GCC run the linker through `link/ordered`. Unlike a setting of the linker in Cargo, this concerns no other crate.
+fn order_functions() -> Result<(), Box<dyn Error>> {
+    let script = std::path::absolute("link/ordered")?;
+    // The tidy test's other program has no such script, and GCC splits the argument at commas.
+    let script = script.to_str().filter(|path| script.exists() && !path.contains(','));
+    // A profile for PGO brings an order of its own.
+    let is_ordered =
+        env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("symbol-ordering-file"));
+    let is_gcc = || linker().arg("-dumpspecs").output().is_ok_and(|output| output.status.success());
+    if let Some(script) = script.filter(|_| !is_ordered && is_gcc()) {
+        println!("cargo::rerun-if-changed=link");
+        println!("cargo::rustc-link-arg-bins=-wrapper");
+        println!("cargo::rustc-link-arg-bins=sh,{script}");
+    }
+    Ok(())
 }
 
 fn main() -> Result<(), Box<dyn Error>> {
@@ -107,6 +127,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     if env::var("TARGET").is_ok_and(|target| target == "x86_64-unknown-linux-gnu") {
         println!("cargo::rustc-link-arg-bins=-Wl,--icf=all");
         println!("cargo::rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
+        if env::var("PROFILE").is_ok_and(|profile| profile == "release") {
+            order_functions()?;
+        }
     }
     Ok(())
 }

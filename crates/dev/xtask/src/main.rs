@@ -4,6 +4,7 @@ mod figures;
 mod import_api;
 mod import_metrics;
 mod import_proto;
+mod trace_functions;
 mod upstream_diff;
 
 fn main() -> anyhow::Result<()> {
@@ -13,14 +14,17 @@ fn main() -> anyhow::Result<()> {
         Some("import-api") => import_api::run(args),
         Some("import-metrics") => import_metrics::run(args),
         Some("import-proto") => import_proto::run(args),
+        Some("trace-functions") => trace_functions::run(args),
         Some("upstream-diff") => upstream_diff::run(args),
         Some(other) => {
             anyhow::bail!(
-                "unknown task {other:?}; tasks: figures, import-api, import-metrics, import-proto, upstream-diff"
+                "unknown task {other:?}; tasks: figures, import-api, import-metrics, import-proto, trace-functions, upstream-diff"
             )
         }
         None => {
-            anyhow::bail!("usage: cargo xtask figures|import-api|import-metrics|import-proto|upstream-diff …")
+            anyhow::bail!(
+                "usage: cargo xtask figures|import-api|import-metrics|import-proto|trace-functions|upstream-diff …"
+            )
         }
     }
 }

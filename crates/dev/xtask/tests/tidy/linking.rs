@@ -1,6 +1,7 @@
-//! `cargo install` gives a static program also from outside the checkout, where no configuration of cargo's reaches.
+//! `cargo install` gives a static program also from outside the checkout, where no configuration of cargo's reaches. A
+//! release build has its functions in the recorded order.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::root;
@@ -34,16 +35,15 @@ fn is_dynamic(program: &[u8]) -> bool {
     (0..count).any(|entry| number(table + entry * size, 4) == 3)
 }
 
-#[test]
-fn the_products_build_script_links_statically_by_itself() {
-    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("linking");
+/// Builds a program of these files with the product's build script.
+fn build(name: &str, files: &[(&str, &str)], is_release: bool) -> PathBuf {
+    let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let manifest = format!(
         "[package]\nname = \"program\"\nedition = \"2024\"\nbuild = {:?}\n\
          [dependencies]\nsystem = {{ path = \"system\" }}\n[workspace]\n",
         root().join("crates/isopod/build.rs")
     );
-    let own = [("Cargo.toml", manifest.as_str()), ("src/main.rs", PROGRAM)];
-    for (name, text) in LIBRARY.into_iter().chain(own) {
+    for (name, text) in LIBRARY.iter().chain(files).chain(&[("Cargo.toml", manifest.as_str())]) {
         let path = directory.join(name);
         std::fs::create_dir_all(path.parent().expect("a directory")).expect("made");
         std::fs::write(path, text).expect("written");
@@ -51,6 +51,7 @@ fn the_products_build_script_links_statically_by_itself() {
     let mut build = Command::new(env!("CARGO"));
     // Cargo looks for its configuration from the working directory on.
     build.args(["build", "--offline", "--manifest-path"]).arg(directory.join("Cargo.toml")).current_dir("/");
+    build.args(is_release.then_some("--release"));
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
         if name.starts_with("LIBSECCOMP_") || name.contains("RUSTFLAGS") || name.starts_with("CARGO_BUILD_") {
@@ -59,8 +60,39 @@ fn the_products_build_script_links_statically_by_itself() {
     }
     let built = build.env("CARGO_TARGET_DIR", directory.join("target")).output().expect("cargo runs");
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
-    let program = directory.join("target/debug/program");
+    directory.join(if is_release { "target/release/program" } else { "target/debug/program" })
+}
+
+#[test]
+fn the_products_build_script_links_statically_by_itself() {
+    let program = build("linking", &[("src/main.rs", PROGRAM)], false);
     assert!(!is_dynamic(&std::fs::read(&program).expect("a program")), "it needs shared libraries");
     let output = Command::new(program).output().expect("it starts");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "runs\n", "{output:?}");
+}
+
+#[test]
+#[cfg(target_arch = "x86_64")]
+fn a_release_build_orders_functions_by_a_list_that_is_out_of_date() {
+    const PROGRAM: &str = r#"
+        use std::hint::black_box;
+        fn a() { black_box(1); }
+        fn b() { black_box(2); }
+        fn generic<const IS_LONG: bool>() { if IS_LONG { println!("{}{}", black_box(3), black_box(4)); } }
+        fn main() {
+            let mut all = [(a as fn(), "a"), (b, "b"), (generic::<false>, "short"), (generic::<true>, "long")];
+            all.sort_by_key(|(function, _)| *function as usize);
+            println!("{}", all.map(|(_, name)| name).join(" "));
+        }"#;
+    let list = "7program7generic 9999\n7program4gone 5\n7program1b 1\n7program1a 1\n";
+    let [script, awk] = ["ordered", "order.awk"]
+        .map(|name| std::fs::read_to_string(root().join("crates/isopod/link").join(name)).expect("a script"));
+    let files = [
+        ("src/main.rs", PROGRAM),
+        ("link/ordered", &script),
+        ("link/order.awk", &awk),
+        ("link/functions", list),
+    ];
+    let output = Command::new(build("ordering", &files, true)).output().expect("it starts");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "long b a short\n", "{output:?}");
 }
