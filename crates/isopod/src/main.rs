@@ -36,6 +36,7 @@ mod registry;
 mod release;
 mod rootless;
 mod server;
+mod small_machine;
 mod spare_thread;
 mod up;
 mod version;
@@ -357,7 +358,9 @@ fn main() -> ExitCode {
         }
         // Only a process with one thread can enter a user namespace.
         let session = rootless::enter(&command)?;
+        let mut workers = None;
         if is_component(&command) {
+            workers = small_machine::adapt(config::usable_memory_bytes());
             log_writer::start();
         }
         // A standalone etcd lends one of its workers to a lone writer.
@@ -365,7 +368,7 @@ fn main() -> ExitCode {
         if is_component(&command) && !matches!(command, Command::Etcd(_)) {
             disk_waits::detect();
         }
-        let runtime = memory::runtime()?;
+        let runtime = memory::runtime(workers)?;
         // `status` keeps its deadline also if a DNS lookup hangs.
         let left_over =
             if matches!(command, Command::Status(_)) { Duration::ZERO } else { LEFT_OVER_TIME_MAX };

@@ -41,12 +41,15 @@ thread_local! {
     static SAMPLED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
-/// Builds the runtime of the process.
-pub(crate) fn runtime() -> std::io::Result<Runtime> {
+/// Builds the runtime of the process, by default with a worker for each CPU.
+pub(crate) fn runtime(workers: Option<usize>) -> std::io::Result<Runtime> {
     let reclaimer = Arc::new(Reclaimer::new(cpu_time));
     let of_workers = Arc::clone(&reclaimer);
     let mut builder = Builder::new_multi_thread();
     builder.enable_all().max_blocking_threads(THREADS_MAX).on_thread_park(move || of_workers.before_park());
+    if let Some(workers) = workers {
+        builder.worker_threads(workers);
+    }
     let runtime = builder.build()?;
     let of_pool = Arc::clone(&reclaimer);
     isopod_files::blocking::on_thread_sleep(move || of_pool.before_park());

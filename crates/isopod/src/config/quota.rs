@@ -55,7 +55,7 @@ impl Quota {
     pub(crate) fn new(flag: Option<u64>, data_dir: &Path) -> Quota {
         let floor_file = data_dir.join(FLOOR_FILE);
         let floor = read(&floor_file).and_then(|text| text.trim().parse().ok());
-        Quota { flag, memory_bytes: memory_bytes(read), floor_file, floor }
+        Quota { flag, memory_bytes: usable_memory_bytes(), floor_file, floor }
     }
 
     /// The quota in bytes. Until the floor is known, the default is the largest one.
@@ -93,6 +93,10 @@ fn read(path: &Path) -> Option<String> {
 }
 
 /// The least of the machine's memory and the limits of this process's cgroup and its ancestors.
+pub(crate) fn usable_memory_bytes() -> Option<u64> {
+    memory_bytes(read)
+}
+
 fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let meminfo = read(Path::new("/proc/meminfo")).unwrap_or_default();
     let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"));
