@@ -1,7 +1,9 @@
 //! A small cache of forwarded answers.
 
-use hickory_proto::op::{Message, ResponseCode};
-use hickory_proto::rr::{RData, Record, RecordType};
+use crate::resolve::merge;
+use crate::wire::{AddressQuery, EncodedRecords};
+use hickory_proto::op::{Message, OpCode, Query, ResponseCode};
+use hickory_proto::rr::{Name, RData, Record, RecordType};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -33,9 +35,18 @@ pub(crate) type CacheKey = (String, RecordType, Dnssec);
 
 struct Entry {
     message: Message,
+    /// The same for the fast path, if that can use it.
+    encoded: Option<EncodedRecords>,
     bytes: usize,
     stored: Instant,
     until: Instant,
+}
+
+impl Entry {
+    /// In seconds.
+    fn age(&self, now: Instant) -> u32 {
+        u32::try_from((now - self.stored).as_secs()).unwrap_or(u32::MAX)
+    }
 }
 
 #[derive(Default)]
@@ -45,6 +56,10 @@ struct Entries {
 }
 
 impl Entries {
+    fn unexpired(&self, question: &CacheKey, now: Instant) -> Option<&Entry> {
+        self.by_question.get(question).filter(|entry| entry.until > now)
+    }
+
     fn has_room(&self, bytes: usize) -> bool {
         self.by_question.len() < ENTRIES_MAX && self.bytes + bytes <= BYTES_MAX
     }
@@ -60,14 +75,21 @@ impl Cache {
         let now = Instant::now();
         let (mut message, age) = {
             let entries = self.0.lock();
-            let entry = entries.by_question.get(question).filter(|entry| entry.until > now)?;
-            (entry.message.clone(), now - entry.stored)
+            let entry = entries.unexpired(question, now)?;
+            (entry.message.clone(), entry.age(now))
         };
-        let seconds = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
         for record in records_mut(&mut message) {
-            record.decrement_ttl(seconds);
+            record.decrement_ttl(age);
         }
         Some(message)
+    }
+
+    /// Writes what [`Cache::get`] would return as a response. Returns its code, and whether it has answers.
+    pub(crate) fn write(&self, query: &AddressQuery<'_>, out: &mut Vec<u8>) -> Option<(ResponseCode, bool)> {
+        let (now, entries) = (Instant::now(), self.0.lock());
+        let entry = entries.unexpired(query.key, now)?;
+        query.write_cached(entry.encoded.as_ref()?, entry.age(now), out)?;
+        Some((entry.message.metadata.response_code, !entry.message.answers.is_empty()))
     }
 
     pub(crate) fn clear(&self) {
@@ -78,6 +100,8 @@ impl Cache {
     pub(crate) fn put(&self, question: CacheKey, message: &Message) {
         let Some(keep) = lifetime(message) else { return };
         let Some(bytes) = size(message) else { return };
+        let encoded = encode_records(&question, message);
+        let bytes = bytes + encoded.as_ref().map_or(0, EncodedRecords::size);
         let now = Instant::now();
         let mut entries = self.0.lock();
         if !entries.has_room(bytes) {
@@ -88,10 +112,20 @@ impl Cache {
             // Nothing has expired, so a client is querying ever new names. Clearing costs one query per entry.
             *entries = Entries::default();
         }
-        let entry = Entry { message: message.clone(), bytes, stored: now, until: now + keep };
+        let entry = Entry { message: message.clone(), encoded, bytes, stored: now, until: now + keep };
         let replaced = entries.by_question.insert(question, entry).map_or(0, |entry| entry.bytes);
         entries.bytes = entries.bytes + bytes - replaced;
     }
+}
+
+/// Names are compressed against the question, so it is encoded as the fast path receives it: in lower case.
+fn encode_records((name, wanted, _): &CacheKey, message: &Message) -> Option<EncodedRecords> {
+    if !matches!(wanted, RecordType::A | RecordType::AAAA) {
+        return None;
+    }
+    let mut response = Message::response(0, OpCode::Query);
+    response.add_query(Query::query(Name::from_ascii(name).ok()?, *wanted));
+    EncodedRecords::new(&merge(response, message.clone()))
 }
 
 /// Roughly the memory that a response takes. `None` if it cannot be encoded.
@@ -133,8 +167,6 @@ fn lifetime(message: &Message) -> Option<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use hickory_proto::op::OpCode;
-    use hickory_proto::rr::Name;
     use std::net::Ipv4Addr;
 
     #[tokio::test(start_paused = true)]

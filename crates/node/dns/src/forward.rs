@@ -10,6 +10,7 @@ use crate::health::Health;
 use crate::metrics;
 use crate::resolv_conf::ResolvConf;
 use crate::resolved;
+use crate::wire::AddressQuery;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
 use isopod_connections::limits::Shares;
@@ -90,16 +91,31 @@ impl Forwarder {
         self.resolv_conf.lock().servers().first() == Some(&resolved::STUB)
     }
 
-    /// An answer from the cache. Every forwarded query starts here, so this is where `resolv.conf` is refreshed.
-    pub(crate) fn cached(&self, name: &Name, wanted: RecordType, dnssec: Dnssec) -> Option<Message> {
+    /// Every forwarded query starts at the cache, so that is where `resolv.conf` is refreshed.
+    fn current_cache(&self) -> &Cache {
         let has_changed = self.resolv_conf.lock().refresh();
         let has_new_uplinks = self.uses_resolved() && self.uplinks.lock().refresh();
         if has_changed || has_new_uplinks {
             self.reset();
         }
-        let found = self.cache.get(&question(name, wanted, dnssec));
-        metrics::cache_lookup(found.as_ref());
+        &self.cache
+    }
+
+    /// An answer from the cache.
+    pub(crate) fn cached(&self, name: &Name, wanted: RecordType, dnssec: Dnssec) -> Option<Message> {
+        let found = self.current_cache().get(&question(name, wanted, dnssec));
+        match &found {
+            Some(response) => metrics::cache_hit(!response.answers.is_empty()),
+            None => metrics::cache_miss(),
+        }
         found
+    }
+
+    /// Writes a response from the cache, and returns its code. A miss is counted by the general path, which follows.
+    pub(crate) fn write_cached(&self, query: &AddressQuery<'_>, out: &mut Vec<u8>) -> Option<ResponseCode> {
+        let (code, has_answers) = self.current_cache().write(query, out)?;
+        metrics::cache_hit(has_answers);
+        Some(code)
     }
 
     /// Queries the `stub` servers, or else those of `resolv.conf`. `stream`: the client uses TCP and accepts responses of

@@ -7,6 +7,7 @@ use crate::cache::Dnssec;
 use crate::config::Config;
 use crate::forward::{self, Forwarder};
 use crate::resolv_conf::ResolvConf;
+use crate::resolve::fast::FastPath;
 use crate::resolve::{Resolver, Step, encode};
 use crate::rules::{RuleSettings, Rules};
 use crate::server;
@@ -53,13 +54,13 @@ static ZONE: LazyLock<Arc<Zone>> = LazyLock::new(|| {
     Arc::new(zone)
 });
 
-static RESOLVER: LazyLock<Resolver> = LazyLock::new(|| {
+static RESOLVER: LazyLock<Arc<Resolver>> = LazyLock::new(|| {
     let resolver = Resolver::new(ZONE.clone(), forwarder());
     let data = [("hosts", "192.0.2.7 git.test"), ("rewrites", "*.test *.ns.svc.cluster.local")];
     let data = data.map(|(key, text)| (key.to_owned(), text.to_owned()));
     let settings = RuleSettings { domain: ZONE.domain().clone(), own: Vec::new(), ttl: 5 };
     resolver.set_rules(Rules::parse(&data.into(), &settings).0);
-    resolver
+    Arc::new(resolver)
 });
 
 fn forwarder() -> Forwarder {
@@ -115,6 +116,11 @@ fn over_udp(request: &[u8], answer: Message, limit: usize) -> Message {
 }
 
 fn queries(request: &[u8]) {
+    let mut response = Vec::new();
+    if FastPath::new(RESOLVER.clone()).answer(request, &mut response).is_some() {
+        assert!(is_query(request));
+        check_response(request, &response);
+    }
     let (step, limit) = RESOLVER.begin(request);
     let answer = match step {
         Step::Ignore => None,
@@ -131,6 +137,7 @@ fn query_seeds() -> Vec<Vec<u8>> {
     let nibbles = format!("{}ip6.arpa.", "f.".repeat(32));
     let questions = [
         ("Web.ns.svc.cluster.local.", RecordType::A),
+        ("many.ns.svc.cluster.local.", RecordType::A),
         ("many.ns.svc.cluster.local.", RecordType::ANY),
         ("_http._tcp.many.ns.svc.cluster.local.", RecordType::SRV),
         ("pod-99.web.test.", RecordType::SRV),

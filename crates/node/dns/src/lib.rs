@@ -2,7 +2,8 @@
 //!
 //! The zone ([`zone`], pure) is an index kept current by watches. A query for a cluster name takes a few hash lookups
 //! on the receiving task. Other queries go through a small cache to the nameservers in the node's `resolv.conf`, with
-//! limits on concurrency and time. A ConfigMap adds stub domains, hosts and rewrites.
+//! limits on concurrency and time. A ConfigMap adds stub domains, hosts and rewrites. The usual address queries over
+//! UDP take a fast path (`resolve::fast`), which writes the same bytes without decoding a message.
 //!
 //! Every node runs a server, which listens on an address of the node (the pod network's gateway). Pods send queries
 //! to the cluster IP of the Service `kube-system/kube-dns`, and their node's kube-proxy forwards them to the local
@@ -16,6 +17,7 @@ mod coalesce;
 mod config;
 mod config_map;
 mod convert;
+mod datagrams;
 mod forward;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
@@ -28,6 +30,7 @@ mod resolved;
 mod rules;
 mod server;
 mod watch;
+mod wire;
 pub mod zone;
 
 #[cfg(test)]

@@ -5,9 +5,9 @@
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
 use isopod_component_server::plain::{self, PlainResponse, answer};
-use isopod_metrics::{CONTENT_TYPE, Histogram, Target, exponential};
+use isopod_metrics::{CONTENT_TYPE, Histogram, IntCounter, IntCounterVec, Target, exponential};
 use std::net::SocketAddr;
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -40,12 +40,26 @@ isopod_metrics::metrics! {
         Unrated("coredns_forward_failures_total", "Queries that no upstream server answered.");
 }
 
-/// The histograms of one transport protocol.
+/// A series that most queries count in, and that is therefore looked up only once: at its first use.
+type Series = OnceLock<IntCounter>;
+
+fn count(series: Option<&Series>, metric: &IntCounterVec, labels: &[&str]) {
+    match series {
+        Some(series) => series.get_or_init(|| metric.with_label_values(labels)).inc(),
+        None => metric.with_label_values(labels).inc(),
+    }
+}
+
+/// The series of one transport protocol.
 pub(crate) struct Transport {
     name: &'static str,
     duration: Histogram,
     request_size: Histogram,
     response_size: Histogram,
+    /// Queries for A and AAAA records, each over IPv4 and IPv6.
+    requests: [[Series; 2]; 2],
+    /// NOERROR and NXDOMAIN.
+    responses: [Series; 2],
 }
 
 pub(crate) static UDP: LazyLock<Transport> = LazyLock::new(|| Transport::new("udp"));
@@ -58,21 +72,22 @@ impl Transport {
             duration: DURATION.with_label_values(&[SERVER, ZONE]),
             request_size: REQUEST_SIZE.with_label_values(&[name, SERVER, ZONE]),
             response_size: RESPONSE_SIZE.with_label_values(&[name, SERVER, ZONE]),
+            requests: Default::default(),
+            responses: Default::default(),
         }
     }
 
     /// Starts to measure a query.
     pub(crate) fn received(&'static self, client: SocketAddr, bytes: usize) -> Exchange {
-        // IANA's address family numbers.
-        let family = if client.ip().to_canonical().is_ipv4() { "1" } else { "2" };
-        Exchange { transport: self, family, bytes, started: Instant::now() }
+        let is_ipv6 = client.ip().to_canonical().is_ipv6();
+        Exchange { transport: self, is_ipv6, bytes, started: Instant::now() }
     }
 }
 
 /// A query that is being answered.
 pub(crate) struct Exchange {
     transport: &'static Transport,
-    family: &'static str,
+    is_ipv6: bool,
     bytes: usize,
     started: Instant,
 }
@@ -84,24 +99,43 @@ impl Exchange {
         response: Message,
         encode: impl FnOnce(Message) -> Option<Vec<u8>>,
     ) -> Option<Vec<u8>> {
-        let Self { transport, family, bytes, started } = self;
-        let kind = response.queries.first().map_or("other", |query| type_label(query.query_type));
-        REQUESTS.with_label_values(&[family, transport.name, SERVER, kind, ZONE]).inc();
-        RESPONSES.with_label_values(&[code_label(response.metadata.response_code), SERVER, ZONE]).inc();
-        let encoded = encode(response)?;
+        let kind = response.queries.first().map_or(RecordType::ZERO, |query| query.query_type);
+        let code = response.metadata.response_code;
+        let encoded = encode(response);
+        self.record(kind, code, encoded.as_deref());
+        encoded
+    }
+
+    /// Records the query, and its response if that could be encoded.
+    pub(crate) fn record(self, kind: RecordType, code: ResponseCode, response: Option<&[u8]>) {
+        let Self { transport, is_ipv6, bytes, started } = self;
+        // IANA's address family numbers.
+        let family = if is_ipv6 { "2" } else { "1" };
+        let usual = [RecordType::A, RecordType::AAAA].iter().position(|usual| *usual == kind);
+        let series = usual.map(|index| &transport.requests[index][usize::from(is_ipv6)]);
+        count(series, &REQUESTS, &[family, transport.name, SERVER, type_label(kind), ZONE]);
+        let usual = [ResponseCode::NoError, ResponseCode::NXDomain].iter().position(|usual| *usual == code);
+        count(usual.map(|index| &transport.responses[index]), &RESPONSES, &[code_label(code), SERVER, ZONE]);
+        let Some(response) = response else { return };
         transport.request_size.observe(bytes as f64);
-        transport.response_size.observe(encoded.len() as f64);
+        transport.response_size.observe(response.len() as f64);
         transport.duration.observe(started.elapsed().as_secs_f64());
-        Some(encoded)
     }
 }
 
-/// Records a lookup in the cache.
-pub(crate) fn cache_lookup(found: Option<&Message>) {
+/// Records a lookup in the cache that found a response.
+pub(crate) fn cache_hit(has_answers: bool) {
+    static LOOKUPS: Series = Series::new();
+    static HITS: [Series; 2] = [const { Series::new() }; 2];
+    count(Some(&LOOKUPS), &CACHE_REQUESTS, &[SERVER, ZONE]);
+    let kind = if has_answers { "success" } else { "denial" };
+    count(Some(&HITS[usize::from(has_answers)]), &CACHE_HITS, &[SERVER, kind, ZONE]);
+}
+
+/// Records one that found none.
+pub(crate) fn cache_miss() {
     CACHE_REQUESTS.with_label_values(&[SERVER, ZONE]).inc();
-    let Some(response) = found else { return CACHE_MISSES.with_label_values(&[SERVER, ZONE]).inc() };
-    let kind = if response.answers.is_empty() { "denial" } else { "success" };
-    CACHE_HITS.with_label_values(&[SERVER, kind, ZONE]).inc();
+    CACHE_MISSES.with_label_values(&[SERVER, ZONE]).inc();
 }
 
 /// Only common types have series of their own, since the client chooses the type.
@@ -150,7 +184,10 @@ mod tests {
     #[test]
     fn unknown_query_types_share_one_metric_series() {
         let client = "[2001:db8::1]:1".parse().expect("an address");
-        for kind in [RecordType::SRV, RecordType::Unknown(1000), RecordType::Unknown(1001)] {
+        let usual = [RecordType::A, RecordType::AAAA, RecordType::A];
+        for kind in
+            usual.into_iter().chain([RecordType::SRV, RecordType::Unknown(1000), RecordType::Unknown(1001)])
+        {
             let mut response = Message::error_msg(1, OpCode::Query, ResponseCode::NXDomain);
             response.add_query(Query::query(Name::root(), kind));
             TCP.received(client, 17).finish(response, |_| Some(Vec::new()));
@@ -158,6 +195,9 @@ mod tests {
         let text = Target::Dns.render();
         let series = r#"coredns_dns_requests_total{family="2",proto="tcp",server="dns://:53",type="#;
         let found: Vec<_> = text.lines().filter_map(|line| line.strip_prefix(series)).collect();
-        assert_eq!(found, [r#""SRV",zone="."} 1"#, r#""other",zone="."} 2"#]);
+        assert_eq!(
+            found,
+            [r#""A",zone="."} 2"#, r#""AAAA",zone="."} 1"#, r#""SRV",zone="."} 1"#, r#""other",zone="."} 2"#]
+        );
     }
 }

@@ -161,6 +161,15 @@ impl Rules {
         suffixes.find_map(|suffix| self.stub_domains.get(&suffix)).map(Vec::as_slice)
     }
 
+    /// Whether a host or a rewrite may apply to a name with its final dot.
+    pub(crate) fn overrides(&self, name: &str) -> bool {
+        if self.hosts.is_empty() && self.rewrites.is_empty() {
+            return false;
+        }
+        let name = Name::from_labels(name.split_terminator('.').map(str::as_bytes)).ok();
+        name.is_none_or(|name| self.hosts.contains_key(&name) || self.rewrite(&name).is_some())
+    }
+
     /// The records of a name in `hosts`: none if it has no address of the wanted type.
     pub(crate) fn host(&self, name: &Name, wanted: RecordType) -> Option<Lookup> {
         let data = self.hosts.get(name)?.iter().map(|ip| match *ip {

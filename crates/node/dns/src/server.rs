@@ -1,7 +1,9 @@
 //! The UDP and TCP listeners.
 
 use crate::config::Config;
-use crate::metrics::{TCP, UDP};
+use crate::datagrams::{Batch, Socket};
+use crate::metrics::{Exchange, TCP, UDP};
+use crate::resolve::fast::FastPath;
 use crate::resolve::{Resolver, Step, encode};
 use crate::{Clients, Error};
 use isopod_connections::handover::{InFlight, Owner, Registration, Stage};
@@ -9,8 +11,8 @@ use isopod_connections::limits::ConnectionLimit;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
-use tokio::net::{TcpListener, UdpSocket};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -20,9 +22,6 @@ const CONNECTIONS_MAX: usize = 1024;
 
 /// How long a TCP client may be silent, or leave an answer unread.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Longest UDP request. A query with EDNS options is some hundred bytes.
-const REQUEST_BYTES_MAX: usize = 4096;
 
 /// Largest TCP response, limited by its length prefix.
 const STREAM_BYTES_MAX: usize = u16::MAX as usize;
@@ -39,7 +38,7 @@ pub(crate) struct Sockets(Vec<Pair>);
 
 /// The sockets of one address.
 struct Pair {
-    udp: Arc<UdpSocket>,
+    udp: Arc<Socket>,
     tcp: TcpListener,
     kept: [Registration; 2],
 }
@@ -82,13 +81,13 @@ fn bind_pair(at: SocketAddr) -> std::io::Result<Pair> {
     let (tcp, kept_tcp) = isopod_connections::handover::tcp(Owner::Dns, at)?;
     // With port 0 both get the same.
     let (udp, kept_udp) = isopod_connections::handover::udp(Owner::Dns, tcp.local_addr()?)?;
-    Ok(Pair { udp: Arc::new(udp), tcp, kept: [kept_tcp, kept_udp] })
+    Ok(Pair { udp: Arc::new(Socket::new(udp)?), tcp, kept: [kept_tcp, kept_udp] })
 }
 
 impl Sockets {
     /// The bound addresses.
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        self.0.iter().filter_map(|pair| pair.udp.local_addr().ok()).collect()
+        self.0.iter().filter_map(|pair| pair.udp.address().ok()).collect()
     }
 
     /// Serves until `shutdown`.
@@ -114,14 +113,12 @@ fn is_client_allowed(clients: Option<&Clients>, client: SocketAddr) -> bool {
     clients.is_none_or(|clients| clients.allow(client.ip()))
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, clients: Option<Arc<Clients>>) {
-    let mut buffer = vec![0; REQUEST_BYTES_MAX];
+async fn serve_udp(socket: Arc<Socket>, resolver: Arc<Resolver>, clients: Option<Arc<Clients>>) {
+    let (mut batch, mut fast) = (Batch::new(), FastPath::new(resolver.clone()));
     loop {
-        let mut request = ReadBuf::new(&mut buffer);
-        let (received, in_flight) =
-            Stage::Dns.take(|context| socket.poll_recv_from(context, &mut request)).await;
-        let (length, client) = match received {
-            Ok(client) => (request.filled().len(), client),
+        let (received, in_flight) = Stage::Dns.take(|context| batch.poll_receive(&socket, context)).await;
+        let count = match received {
+            Ok(count) => count,
             // An ICMP error for an earlier response is reported here, once.
             Err(error) => {
                 tracing::debug!(error = %error, "failed to receive DNS query");
@@ -129,30 +126,49 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>, clients: Opt
                 continue;
             }
         };
-        if !is_client_allowed(clients.as_deref(), client) {
-            continue;
+        for (client, request, response) in batch.requests() {
+            if !is_client_allowed(clients.as_deref(), client) {
+                continue;
+            }
+            let exchange = UDP.received(client, request.len());
+            match fast.answer(request, response) {
+                Some((kind, code)) => exchange.record(kind, code, Some(response)),
+                None => response
+                    .extend(resolve_udp(&socket, &resolver, client, request, exchange).unwrap_or_default()),
+            }
         }
-        let exchange = UDP.received(client, length);
-        let (step, limit) = resolver.begin(&buffer[..length]);
-        match step {
-            Step::Ignore => {}
-            Step::Done(answer) => {
-                if let Some(bytes) = exchange.finish(answer, |answer| encode(answer, limit)) {
-                    // A full send buffer loses the answer, and the client asks again.
-                    let _ = socket.try_send_to(&bytes, client);
+        batch.respond(&socket);
+        drop(in_flight);
+        // Each query counts, so that a flood keeps the worker from its other tasks no longer than without batches.
+        for _ in 1..count {
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+}
+
+/// The general path. Returns the response, unless there is none or a task sends it later.
+fn resolve_udp(
+    socket: &Arc<Socket>,
+    resolver: &Arc<Resolver>,
+    client: SocketAddr,
+    request: &[u8],
+    exchange: Exchange,
+) -> Option<Vec<u8>> {
+    let (step, limit) = resolver.begin(request);
+    let finish = move |answer| exchange.finish(answer, |answer| encode(answer, limit));
+    match step {
+        Step::Ignore => None,
+        Step::Done(answer) => finish(answer),
+        // The number of tasks is bounded by the forwarder, which refuses past its limit without waiting.
+        Step::Forward(pending) => {
+            let (socket, resolver, in_flight) = (socket.clone(), resolver.clone(), Stage::Dns.begin());
+            tokio::spawn(async move {
+                if let Some(bytes) = finish(resolver.finish(pending, client.ip(), false).await) {
+                    let _ = socket.send_to(&bytes, client).await;
                 }
-            }
-            // The number of tasks is bounded by the forwarder, which refuses past its limit without waiting.
-            Step::Forward(pending) => {
-                let (socket, resolver) = (socket.clone(), resolver.clone());
-                tokio::spawn(async move {
-                    let answer = resolver.finish(pending, client.ip(), false).await;
-                    if let Some(bytes) = exchange.finish(answer, |answer| encode(answer, limit)) {
-                        let _ = socket.send_to(&bytes, client).await;
-                    }
-                    drop(in_flight);
-                });
-            }
+                drop(in_flight);
+            });
+            None
         }
     }
 }

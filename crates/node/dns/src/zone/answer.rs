@@ -112,7 +112,16 @@ impl ZoneQuery<'_> {
         use hickory_proto::rr::rdata::SOA;
         let ttl = self.zone.settings.ttl;
         let (server, person) = (self.absolute("ns.dns"), self.absolute("hostmaster"));
-        self.record(RData::SOA(SOA::new(server, person, self.index.generation(), 7200, 1800, 86_400, ttl)))
+        let [refresh, retry, expiry] = crate::wire::SOA_TIMES;
+        self.record(RData::SOA(SOA::new(
+            server,
+            person,
+            self.index.generation(),
+            refresh,
+            retry,
+            expiry,
+            ttl,
+        )))
     }
 
     /// `rest` is the labels before the Service's name.
@@ -305,7 +314,7 @@ fn ports(kind: &Kind) -> impl Iterator<Item = &Port> {
     own.iter().chain(endpoints.iter().flat_map(|e| e.ports.iter()))
 }
 
-fn rotate<T>(list: &mut [T], turn: usize) {
+pub(super) fn rotate<T>(list: &mut [T], turn: usize) {
     if !list.is_empty() {
         list.rotate_left(turn % list.len());
     }

@@ -1,11 +1,14 @@
 //! The cluster zone: its records and lookups. Pure, except for one lock around the index.
 
+mod addresses;
 mod answer;
 mod index;
 
+pub(crate) use addresses::AddressLookup;
 pub use answer::Lookup;
 pub use index::{Endpoint, Kind, Port, Service};
 
+use crate::wire::SOA_TIMES;
 use hickory_proto::rr::rdata::SOA;
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use index::Index;
@@ -85,8 +88,9 @@ impl Zone {
         let under =
             |prefix: &str| Name::from_ascii(format!("{prefix}.{}.", self.settings.domain)).expect("a name");
         let serial = self.index.read().generation();
+        let [refresh, retry, expiry] = SOA_TIMES;
         let soa =
-            SOA::new(under("ns.dns"), under("hostmaster"), serial, 7200, 1800, 86_400, self.settings.ttl);
+            SOA::new(under("ns.dns"), under("hostmaster"), serial, refresh, retry, expiry, self.settings.ttl);
         Record::from_rdata(self.domain.clone(), self.settings.ttl, RData::SOA(soa))
     }
 }

@@ -1,5 +1,7 @@
 //! Resolves a DNS query message into a response.
 
+pub(crate) mod fast;
+
 use crate::cache::Dnssec;
 use crate::forward::{Forwarder, UDP_PAYLOAD_BYTES};
 use crate::metrics::FORWARD_FAILURES;
@@ -16,7 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const ALIASES_MAX: usize = 8;
 
 /// The UDP payload size that every client accepts.
-const PAYLOAD_BYTES_MIN: u16 = 512;
+pub(crate) const PAYLOAD_BYTES_MIN: u16 = 512;
 
 /// Answers requests.
 pub(crate) struct Resolver {
@@ -230,7 +232,7 @@ fn blank_answer(request: &Message) -> Message {
 }
 
 /// Merges the upstream response into the answer.
-fn merge(mut answer: Message, upstream: Message) -> Message {
+pub(crate) fn merge(mut answer: Message, upstream: Message) -> Message {
     let code = upstream.metadata.response_code;
     // An extended code is about the upstream exchange. Without EDNS, BADVERS would read as NOERROR.
     answer.metadata.response_code = if code.high() == 0 { code } else { ResponseCode::ServFail };
