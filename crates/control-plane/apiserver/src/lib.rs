@@ -40,6 +40,7 @@ mod nonresource;
 mod objects;
 mod openapi;
 pub mod options;
+mod pace;
 mod pipeline;
 pub mod registry;
 mod reload;

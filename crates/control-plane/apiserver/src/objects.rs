@@ -8,6 +8,7 @@ use isopod_api::status::Status;
 use isopod_api::view::View;
 use isopod_api::view::core::{Pod, PodSpec};
 use isopod_api::{Map, Value};
+use tokio::sync::watch;
 
 use crate::egress::Egress;
 use crate::loopback::Loopback;
@@ -117,6 +118,10 @@ pub trait Objects: Send + Sync {
     /// The revision of the newest cached change to the resource. Callers rebuild data derived from [`Objects::list`],
     /// such as the RBAC index, when it advances.
     async fn revision(&self, group: &str, resource: &str) -> Result<i64, Status>;
+    /// Changes after every write to the store that has the resource, once the caches have that write.
+    fn store_progress(&self, _group: &str, _resource: &str) -> Option<watch::Receiver<i64>> {
+        None
+    }
     /// Creates an object as the system itself: metadata is filled in, defaults and rules apply.
     async fn create(
         &self,

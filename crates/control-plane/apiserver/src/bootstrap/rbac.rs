@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::stream::{self, StreamExt, TryStreamExt};
 use isopod_api::Value;
@@ -16,11 +15,10 @@ use isopod_apiserver_core::rbac::reconcile::{BindingPlan, reconcile_binding, rec
 use tokio_util::sync::CancellationToken;
 
 use crate::objects::Objects;
+use crate::pace::Pace;
 
 /// Concurrent writes, which lets them share the store's fsyncs.
 const CONCURRENT_MAX: usize = 32;
-/// How often to poll for ClusterRole changes; a poll only compares two revisions.
-const AGGREGATION_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Creates missing bootstrap roles and bindings, and reconciles those that differ.
 pub(super) async fn reconcile(objects: &dyn Objects) -> Result<(), Status> {
@@ -84,14 +82,15 @@ async fn reconcile_one(
 
 /// Recomputes aggregated ClusterRoles whenever a ClusterRole changes, until shutdown.
 pub(super) async fn keep_aggregated(objects: Arc<dyn Objects>, shutdown: CancellationToken) {
-    let mut done = -1;
+    let (mut done, mut pace) = (-1, Pace::new(&*objects, GROUP, &["clusterroles"]));
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(AGGREGATION_INTERVAL) => {}
+            () = pace.next() => {}
         }
         let Ok(revision) = objects.revision(GROUP, "clusterroles").await else { continue };
         if revision == done {
+            pace.settle();
             continue;
         }
         match aggregate(&*objects).await {

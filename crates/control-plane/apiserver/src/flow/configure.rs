@@ -2,7 +2,6 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::stream::{self, StreamExt as _, TryStreamExt as _};
 use isopod_api::status::Status;
@@ -19,14 +18,13 @@ use tokio_util::sync::CancellationToken;
 use super::Flow;
 use crate::context::timestamp;
 use crate::objects::Objects;
+use crate::pace::Pace;
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 const LEVELS: &str = "prioritylevelconfigurations";
 const SCHEMAS: &str = "flowschemas";
 /// Concurrent writes, which lets them share the store's fsyncs.
 const CONCURRENT_MAX: usize = 32;
-/// How often to poll for changes; a poll only compares revisions.
-const INTERVAL: Duration = Duration::from_secs(1);
 
 fn name(object: &Value) -> &str {
     object.metadata().name()
@@ -87,15 +85,16 @@ pub(crate) async fn keep(
     clock: Arc<dyn Clock>,
     shutdown: CancellationToken,
 ) {
-    let mut done = (-1, -1);
+    let (mut done, mut pace) = ((-1, -1), Pace::new(&*objects, GROUP, &[LEVELS, SCHEMAS]));
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(INTERVAL) => {}
+            () = pace.next() => {}
         }
         let revisions = (objects.revision(GROUP, LEVELS).await, objects.revision(GROUP, SCHEMAS).await);
         let (Ok(levels), Ok(schemas)) = revisions else { continue };
         if (levels, schemas) == done {
+            pace.settle();
             continue;
         }
         let followed = async {

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use isopod_api::status::Status;
 use isopod_api::{Map, Value};
 use isopod_client::clock::Clock;
+use tokio::sync::watch;
 
 use super::contention::Queues;
 use super::delete_options::DeleteOptions;
@@ -283,6 +284,10 @@ impl Objects for Writer {
             let _ = tokio::time::timeout(limits::OWN_WRITE_WAIT_MAX, feed.wait(written)).await;
         }
         Ok(stored.cache.revision())
+    }
+
+    fn store_progress(&self, group: &str, resource: &str) -> Option<watch::Receiver<i64>> {
+        Some(self.registry.stored(group, resource).ok()?.feed.subscribe())
     }
 
     async fn create(
