@@ -9,7 +9,9 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 
-/// The required alignment of a direct write's offset, length and buffer, in bytes. No disk needs more.
+use super::SECTOR_BYTES;
+
+/// The alignment of a direct write's offset, length and buffer that suits every disk, in bytes.
 const BLOCK_BYTES: usize = 4096;
 /// Writes up to this size are direct, in bytes.
 const DIRECT_BYTES_MAX: usize = 16 << 10;
@@ -24,25 +26,37 @@ pub(super) enum Direct {
     Open {
         file: fs::File,
         memory: Memory,
+        /// Until the disk or the filesystem has rejected a part of a block.
+        takes_sectors: bool,
     },
 }
 
 impl Direct {
-    /// Writes a few whole blocks directly. Returns false if they must go through the page cache.
+    /// Whether a direct write may be aligned only to sectors.
+    pub(super) fn writes_sectors(&self) -> bool {
+        matches!(self, Direct::Open { takes_sectors: true, .. })
+    }
+
+    /// Writes a few whole blocks or sectors directly. Returns false if they must go through the page cache.
     ///
     /// # Errors
     /// An I/O error, after which the write may be partial.
     pub(super) fn write_at(&mut self, cached: &fs::File, offset: u64, data: &[u8]) -> io::Result<bool> {
-        let whole = data.len().is_multiple_of(BLOCK_BYTES) && offset.is_multiple_of(BLOCK_BYTES as u64);
+        let is_aligned = |unit: usize| data.len().is_multiple_of(unit) && offset.is_multiple_of(unit as u64);
+        let whole = is_aligned(if self.writes_sectors() { SECTOR_BYTES } else { BLOCK_BYTES });
         if !whole || data.is_empty() || data.len() > DIRECT_BYTES_MAX {
             return Ok(false);
         }
         if let Direct::Untried = self {
             *self = Direct::open(cached);
         }
-        let Direct::Open { file, memory } = self else { return Ok(false) };
+        let Direct::Open { file, memory, takes_sectors } = self else { return Ok(false) };
         match file.write_all_at(memory.fill(data), offset) {
             Ok(()) => Ok(true),
+            Err(error) if error.kind() == io::ErrorKind::InvalidInput && !is_aligned(BLOCK_BYTES) => {
+                *takes_sectors = false;
+                Ok(false)
+            }
             // Some filesystems reject direct I/O only at the first write.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 *self = Direct::Impossible;
@@ -56,7 +70,7 @@ impl Direct {
     fn open(cached: &fs::File) -> Direct {
         let path = format!("/proc/self/fd/{}", cached.as_raw_fd());
         match fs::OpenOptions::new().write(true).custom_flags(nix::libc::O_DIRECT).open(path) {
-            Ok(file) => Direct::Open { file, memory: Memory::new() },
+            Ok(file) => Direct::Open { file, memory: Memory::new(), takes_sectors: true },
             Err(error) => {
                 tracing::debug!(%error, "filesystem does not support direct I/O, using buffered writes");
                 Direct::Impossible
@@ -100,13 +114,21 @@ mod tests {
         let renamed = dir.path().join("renamed");
         fs::rename(&path, &renamed).unwrap();
         let mut expected = vec![0; 40 << 10];
-        for (number, (offset, length)) in
-            [(0, 4096), (4096, 20 << 10), (8192, 8192), (100, 4096), (0, 16 << 10), (8192, 100)]
-                .into_iter()
-                .enumerate()
+        for (number, (offset, length)) in [
+            (0, 4096),
+            (4096, 20 << 10),
+            (8192, 8192),
+            (100, 4096),
+            (0, 16 << 10),
+            (8192, 100),
+            (3584, 1024),
+            (0, 4096),
+        ]
+        .into_iter()
+        .enumerate()
         {
             let data = vec![number as u8 + 1; length];
-            let small = offset % 4096 == 0 && length % 4096 == 0 && length <= DIRECT_BYTES_MAX;
+            let small = offset % 512 == 0 && length % 512 == 0 && length <= DIRECT_BYTES_MAX;
             let taken = direct.write_at(&file, offset, &data).unwrap();
             assert!(small || !taken, "write {number}");
             if !taken {

@@ -156,6 +156,10 @@ impl File for DiskFile {
         self.file.write_all_at(data, offset)
     }
 
+    fn writes_sectors(&self) -> bool {
+        self.direct.writes_sectors()
+    }
+
     fn allocate(&mut self, length: u64) -> io::Result<()> {
         use nix::errno::Errno;
         let length = i64::try_from(length).map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;

@@ -16,6 +16,9 @@ pub use disk::DiskStorage;
 pub use sim::{Fault, SimStorage};
 pub(crate) use values::{offset_in, open_values};
 
+/// The unit that a disk writes whole or not at all, in bytes.
+pub(crate) const SECTOR_BYTES: usize = 512;
+
 /// A directory of files.
 pub trait Storage: Send + Sync + 'static {
     /// Names of all files, sorted.
@@ -56,6 +59,11 @@ pub trait File: Send + Sync {
 
     /// Writes all of `data`. A few whole blocks may go to the disk at once, since they are likely to be synced next.
     fn write_at(&mut self, offset: u64, data: &[u8]) -> io::Result<()>;
+
+    /// Whether a few sectors go to the disk without the rest of their blocks.
+    fn writes_sectors(&self) -> bool {
+        false
+    }
 
     /// Reserves space up to a length, filled with zeros, so that later writes neither fail for lack of it nor
     /// change metadata. A storage that cannot may do nothing.

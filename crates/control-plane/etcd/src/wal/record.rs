@@ -8,6 +8,8 @@
 //! covers the twelve bytes before it and the payload. A record begins and ends with a byte that is not zero, so that
 //! a sector that was never written shows.
 
+use crate::storage::SECTOR_BYTES;
+
 /// Length of the prelude.
 pub(crate) const PRELUDE_BYTES: usize = 16;
 /// Length of a record beyond its payload.
@@ -20,8 +22,6 @@ pub(super) const ENTRY_DATA_OFFSET: usize = HEADER_BYTES + ENTRY_NUMBERS_BYTES;
 
 const HEADER_BYTES: usize = 16;
 const END: u8 = 0xe7;
-/// The unit that a disk writes whole or not at all.
-const SECTOR_BYTES: usize = 512;
 
 /// Record kinds. A kind is never given a new meaning.
 ///

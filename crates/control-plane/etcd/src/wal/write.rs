@@ -3,12 +3,13 @@
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use isopod_etcd_core::ValueFile;
 use prost::Message;
 use raft::eraftpb::{Entry, EntryType};
 
-use super::blocks::Blocks;
+use super::blocks::{Blocks, Extent};
 use super::record::{ENTRY_DATA_OFFSET, ENTRY_NUMBERS_BYTES};
 use super::reserve::Reserve;
 use super::seal::Seal;
@@ -25,6 +26,8 @@ const ALLOCATION_BYTES: u64 = 4 << 20;
 /// The next step is preallocated when one over this of the current step is left. If that fails, the rest has room for
 /// the NOSPACE alarm.
 const ALLOCATION_PART_LEFT: u64 = 4;
+/// After this long without a write, the next is optimized for size instead of latency.
+const PAUSE_MIN: Duration = Duration::from_secs(3);
 
 /// Why a batch was not appended.
 #[derive(Debug, thiserror::Error)]
@@ -74,6 +77,8 @@ pub(crate) struct Wal {
     /// Bytes of records written since the log was opened.
     written: u64,
     blocks: Blocks,
+    /// When the last write began, on the storage's clock.
+    written_at: Duration,
     last_index: u64,
     /// As last written.
     hard: HardState,
@@ -107,6 +112,7 @@ impl Wal {
             reserve: Reserve::none(options.allocation_bytes()),
             written: 0,
             blocks: Blocks::behind(&content, options.fsync),
+            written_at: Duration::ZERO,
             last_index,
             failed: None,
             closed_bytes: VecDeque::new(),
@@ -148,6 +154,7 @@ impl Wal {
             reserve: Reserve::none(options.allocation_bytes()),
             written: 0,
             blocks: Blocks::behind(&last, options.fsync),
+            written_at: Duration::ZERO,
             last_index: scan.last_index,
             hard: scan.hard,
             outdated: scan.version < WAL_VERSION,
@@ -229,7 +236,8 @@ impl Wal {
         }
         self.allocate()?;
         let length = self.blocks.len() as u64;
-        let write = self.blocks.prepare(self.offset, self.allocated);
+        let extent = self.next_extent();
+        let write = self.blocks.prepare(self.offset, self.allocated, extent);
         match self.file.write_at(write.at, write.bytes()) {
             Ok(()) => write.done(),
             Err(error) if is_full(&error) => return Err(self.undo()),
@@ -243,6 +251,12 @@ impl Wal {
         self.offset += length;
         self.written += length;
         Ok(self.offset - length)
+    }
+
+    fn next_extent(&mut self) -> Extent {
+        let now = self.storage.clock();
+        let pause = now.saturating_sub(std::mem::replace(&mut self.written_at, now));
+        if pause >= PAUSE_MIN && self.file.writes_sectors() { Extent::Sectors } else { Extent::Blocks }
     }
 
     /// Whether the disk lacks the space to give a new segment what is left of this one's reserve.
