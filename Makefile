@@ -206,6 +206,7 @@ bench: $(if $(ISOPOD),deps,build)
 	@[ -z "$(ISOPOD)" ] || [ -n "$$BUILD" ] || { echo "set BUILD to say how ISOPOD was built, e.g. BUILD='with PGO'" >&2; exit 1; }
 	@scripts/install-deps test
 	$(if $(if $(BENCH),$(filter peer% scale% envtest%,$(BENCH)),all),@scripts/install-peer)
+	$(if $(if $(BENCH),$(filter system:dns,$(BENCH)),all),@scripts/install-deps dns)
 	scripts/bench $(or $(ISOPOD),$(BIN)) $(BENCH)
 
 clean:

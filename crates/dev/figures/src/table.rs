@@ -40,6 +40,8 @@ pub enum Table {
     StoreRecovery,
     Services,
     Forwarding,
+    Dns,
+    Idle,
     Ingress,
     Ingresses,
     Crds,

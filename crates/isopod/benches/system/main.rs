@@ -10,8 +10,11 @@
 //!
 //! `pulls` and `streams` compare the built-in runtime with containerd; [`transfer`] lists their arguments.
 //! With `small`, only the smallest memory limit for a server with pods is measured.
+//! With `dns`, only cluster DNS is measured; with `idle`, only the CPU time and disk writes of an idle server.
 
 mod crds;
+mod dns;
+mod idle;
 mod load;
 mod node;
 mod pods;
@@ -143,6 +146,12 @@ fn main() -> Result<()> {
     }
     if arguments.iter().any(|argument| argument == "crds") {
         return crds::memory_with_crds(with_images()?);
+    }
+    if arguments.iter().any(|argument| argument == "dns") {
+        return dns::measure();
+    }
+    if arguments.iter().any(|argument| argument == "idle") {
+        return idle::measure(&with_images()?);
     }
     if arguments.iter().any(|argument| argument == "releases") {
         return releases();

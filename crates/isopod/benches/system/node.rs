@@ -65,26 +65,10 @@ pub(crate) fn report_memory(
     Ok(())
 }
 
-/// Memory, CPU and disk writes of an idle server.
+/// Memory of an idle server.
 pub(crate) fn idle(cluster: &Cluster) -> Result<()> {
-    wait(SETTLE_SECONDS);
-    let pid = cluster.pid()?;
-    let (cpu, written) = (cpu_seconds(pid)?, field(&format!("/proc/{pid}/io"), "write_bytes")?);
-    wait(IDLE_SECONDS);
-    let cpu = (cpu_seconds(pid)? - cpu) / IDLE_SECONDS as f64 * 100.0;
-    let written = (field(&format!("/proc/{pid}/io"), "write_bytes")? - written) * 3600 / IDLE_SECONDS;
-    report_memory(cluster, Table::Node, "idle", Some(40.0), Some(Headline::IdleMemory))?;
-    Table::Node
-        .row(format!("idle: CPU over {IDLE_SECONDS} s"))
-        .result(cpu, Unit::PercentOfCore)
-        .at_most(0.05)
-        .report();
-    Table::Node
-        .row("idle: disk writes")
-        .result(written as f64 / 1e6, Unit::MegabytesPerHour)
-        .at_most(1.0)
-        .report();
-    Ok(())
+    wait(SETTLE_SECONDS + IDLE_SECONDS);
+    report_memory(cluster, Table::Node, "idle", Some(40.0), Some(Headline::IdleMemory))
 }
 
 /// From the creation of a pod to the moment a client sees its container running.
