@@ -7,6 +7,8 @@
 //! is older than they are, and libc falls back to older calls on that error only.
 #![allow(unsafe_code, reason = "seccomp(2) has no safe wrapper")]
 
+mod ranges;
+
 use std::fs::File;
 use std::io::{Read, Seek};
 use std::path::Path;
@@ -17,8 +19,9 @@ use libcontainer::oci_spec::runtime::{
 };
 use libseccomp::error::SeccompError;
 use libseccomp::{ScmpAction, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall};
-use nix::libc::{self, sock_filter};
+use nix::libc;
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Error};
 
@@ -39,9 +42,30 @@ const ARM_PRIVATE_FIRST: u32 = 0xf_0000;
 /// From this number on, a call has the same number on all architectures.
 const SHARED_FIRST: u32 = 424;
 
+/// `BPF_LD | BPF_W | BPF_ABS`
+const LOAD: u16 = 0x20;
+/// `BPF_JMP` with `BPF_JA`, and then with `BPF_JEQ`, `BPF_JGT` and `BPF_JGE`.
+const JUMP: u16 = 0x05;
+const IF_EQUAL: u16 = 0x15;
+const IF_ABOVE: u16 = 0x25;
+const IF_AT_LEAST: u16 = 0x35;
+/// `BPF_RET | BPF_K`
+const RETURN: u16 = 0x06;
+
+/// The kernel's `struct sock_filter`.
+#[repr(C)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
+struct Instruction {
+    code: u16,
+    jt: u8,
+    jf: u8,
+    k: u32,
+}
+
 /// A compiled filter.
+#[derive(Serialize, Deserialize)]
 pub(super) struct Filter {
-    program: Vec<sock_filter>,
+    program: Vec<Instruction>,
     flags: libc::c_ulong,
 }
 
@@ -71,7 +95,7 @@ impl Filter {
         let program = libc::sock_fprog {
             // The kernel refuses programs that are nearly as long.
             len: u16::try_from(self.program.len()).unwrap_or(u16::MAX),
-            filter: self.program.as_ptr().cast_mut(),
+            filter: self.program.as_ptr().cast_mut().cast(),
         };
         // SAFETY: the kernel only reads the program, and no more instructions than there are.
         let answer = unsafe {
@@ -83,13 +107,18 @@ impl Filter {
 
 /// Compiles a profile to BPF instructions in the kernel's layout.
 pub(crate) fn compile_filter(profile: &LinuxSeccomp) -> Result<Vec<u8>, Error> {
+    Ok(ranges::shorten(compile_each_call(profile)?).iter().flat_map(encode).collect())
+}
+
+/// The program as libseccomp emits it, after the test for calls that are newer than the profile.
+fn compile_each_call(profile: &LinuxSeccomp) -> Result<Vec<Instruction>, Error> {
     let default = action(profile.default_action(), profile.default_errno_ret());
     let (context, last) = rules(profile, default)
         .map_err(|e| Error::Invalid(format!("failed to compile the seccomp profile: {e}")))?;
     let is_allowlist = !matches!(default, ScmpAction::Allow | ScmpAction::Log | ScmpAction::Trace(_));
-    let first = last.filter(|_| is_allowlist).map(enosys_above).unwrap_or_default();
-    let mut program: Vec<u8> = first.iter().flat_map(encode).collect();
-    program.extend(export(&context).what(|| "compile the seccomp profile".to_owned())?);
+    let mut program = last.filter(|_| is_allowlist).map(enosys_above).unwrap_or_default();
+    let exported = export(&context).what(|| "compile the seccomp profile".to_owned())?;
+    program.extend(exported.as_chunks().0.iter().map(decode));
     Ok(program)
 }
 
@@ -162,13 +191,13 @@ fn export(context: &ScmpFilterContext) -> std::io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-fn encode(instruction: &sock_filter) -> [u8; 8] {
+fn encode(instruction: &Instruction) -> [u8; 8] {
     let (code, k) = (instruction.code.to_ne_bytes(), instruction.k.to_ne_bytes());
     [code[0], code[1], instruction.jt, instruction.jf, k[0], k[1], k[2], k[3]]
 }
 
-fn decode(b: &[u8; 8]) -> sock_filter {
-    sock_filter {
+fn decode(b: &[u8; 8]) -> Instruction {
+    Instruction {
         code: u16::from_ne_bytes([b[0], b[1]]),
         jt: b[2],
         jf: b[3],
@@ -177,7 +206,7 @@ fn decode(b: &[u8; 8]) -> sock_filter {
 }
 
 /// Instructions that fail calls above the native call `last`, and leave all others to what follows.
-fn enosys_above(last: u32) -> Vec<sock_filter> {
+fn enosys_above(last: u32) -> Vec<Instruction> {
     let mut program = enosys_between(NATIVE, last, X32_FIRST);
     if cfg!(target_arch = "aarch64") && last >= SHARED_FIRST {
         program.extend(enosys_between(ARM, last, ARM_PRIVATE_FIRST));
@@ -186,20 +215,18 @@ fn enosys_above(last: u32) -> Vec<sock_filter> {
 }
 
 /// Instructions that fail the calls of one `AUDIT_ARCH_*` above `last` and below `end`.
-fn enosys_between(audit_arch: u32, last: u32, end: u32) -> Vec<sock_filter> {
-    // `BPF_LD | BPF_W | BPF_ABS`, `BPF_JMP` with `BPF_JEQ`, `BPF_JGT` and `BPF_JGE`, and `BPF_RET`.
-    let (load, if_equal, if_above, if_at_least, ret) = (0x20, 0x15, 0x25, 0x35, 0x06);
+fn enosys_between(audit_arch: u32, last: u32, end: u32) -> Vec<Instruction> {
     // Offsets in `struct seccomp_data`.
     let (number, architecture) = (0, 4);
     [
-        (load, architecture, 0, 0),
-        (if_equal, audit_arch, 0, 4),
-        (load, number, 0, 0),
-        (if_at_least, end, 2, 0),
-        (if_above, last, 0, 1),
-        (ret, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs(), 0, 0),
+        (LOAD, architecture, 0, 0),
+        (IF_EQUAL, audit_arch, 0, 4),
+        (LOAD, number, 0, 0),
+        (IF_AT_LEAST, end, 2, 0),
+        (IF_ABOVE, last, 0, 1),
+        (RETURN, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.unsigned_abs(), 0, 0),
     ]
-    .map(|(code, k, jt, jf)| sock_filter { code, jt, jf, k })
+    .map(|(code, k, jt, jf)| Instruction { code, jt, jf, k })
     .into()
 }
 

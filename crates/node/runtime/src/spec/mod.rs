@@ -25,6 +25,8 @@ pub(crate) use devices::Node;
 pub(crate) use devices::rules as device_rules;
 pub(crate) use namespaces::{Namespaces, PidNamespace};
 pub(crate) use resources::{limits, update_resources};
+#[cfg(test)]
+pub(crate) use seccomp::default as default_seccomp;
 pub(crate) use seccomp::has_default_seccomp;
 
 use crate::Error;
