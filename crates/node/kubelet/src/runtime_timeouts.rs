@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use futures::FutureExt as _;
 use isopod_cri::{Error, EventStream, ImageService, RuntimeService, v1};
 
 use crate::metrics::RuntimeOperation;
@@ -65,10 +66,14 @@ macro_rules! forward {
                 let (began, limit) = (Instant::now(), $limit(self.timeout, &request));
                 let service = concat!("runtime.v1.", stringify!($service));
                 let runtime = self.service.clone();
-                // The built-in runtime uses the disk in its caller's task.
-                let call = isopod_files::blocking::future(async move {
+                let call = async move {
                     crate::traces::runtime_call(service, stringify!($request), runtime.$method(request)).await
-                });
+                };
+                // The built-in runtime uses the disk in its caller's task, except to run a command.
+                let call = match stringify!($method) {
+                    "exec_sync" => call.boxed(),
+                    _ => isopod_files::blocking::future(call).boxed(),
+                };
                 let result = within(limit, call).await;
                 OPERATION.observe(began, result.is_ok());
                 result

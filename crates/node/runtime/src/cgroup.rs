@@ -7,6 +7,7 @@
 //! left out. Without one, [`pinned`] finds the processes of a container.
 
 mod enter;
+mod entrance;
 mod hierarchies;
 mod limits;
 mod pinned;
@@ -26,6 +27,7 @@ use nix::unistd::Pid;
 
 use crate::error::{Context, Error};
 pub(crate) use enter::V1Resources;
+pub(crate) use entrance::Entrance;
 pub use limits::Limits;
 use pinned::PinnedGroups;
 use process_table::ProcessTable;

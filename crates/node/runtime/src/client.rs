@@ -2,13 +2,18 @@
 //!
 //! A call has a deadline, since a shim can be stopped, or be stuck writing a log. Only what follows a process for its whole
 //! life has none.
+//!
+//! A connection is registered with the async runtime after its request is sent, and only for reading. Otherwise the shim
+//! would wake a thread of the server by accepting the connection and by reading from it.
+#![allow(unsafe_code, reason = "registering a descriptor")]
 
-use std::os::fd::{AsRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, socket};
 use tokio::io::Interest;
-use tokio::net::UnixStream;
+use tokio::io::unix::AsyncFd;
 
 use crate::error::{Context, Error};
 use crate::shim::protocol::{Call, Exec, Exit, Reply, Request, Start, State, Streams, VERSION};
@@ -31,7 +36,7 @@ pub(crate) struct ShimClient {
 /// A connection on which a shim's replies arrive.
 #[derive(Debug)]
 pub(crate) struct Replies {
-    socket: UnixStream,
+    socket: AsyncFd<OwnedFd>,
     buffer: Vec<u8>,
     /// File descriptors received with the replies.
     pub(crate) fds: Vec<OwnedFd>,
@@ -50,11 +55,11 @@ impl ShimClient {
     }
 
     /// A cleaner of old files may have deleted the socket.
-    async fn connect(&self, address: &str) -> std::io::Result<UnixStream> {
+    async fn connect(&self, address: &Path) -> std::io::Result<OwnedFd> {
         let is_missing = |result: &std::io::Result<_>| {
             result.as_ref().is_err_and(|e| e.kind() == std::io::ErrorKind::NotFound)
         };
-        let mut connected = UnixStream::connect(address).await;
+        let mut connected = dial(address);
         let ask = |dir: PathBuf| isopod_files::blocking::future(async move { ask_to_listen(&dir) });
         if is_missing(&connected) && ask(self.dir.clone()).await {
             tracing::warn!(dir = %self.dir.display(), "asking a shim to create its deleted socket again");
@@ -62,7 +67,7 @@ impl ShimClient {
             // The socket refuses connections between its creation and the call to listen.
             while connected.is_err() && tokio::time::Instant::now() < deadline {
                 tokio::time::sleep(Duration::from_millis(10)).await;
-                connected = UnixStream::connect(address).await;
+                connected = dial(address);
             }
         }
         connected
@@ -70,23 +75,36 @@ impl ShimClient {
 
     async fn request(&self, call: Call, fds: &[RawFd]) -> Result<Replies, Error> {
         let what = || format!("reach the shim in {}", self.dir.display());
-        // Going through a file descriptor keeps the socket address short, however long the state directory's path is.
-        let path = self.dir.clone();
-        let dir = isopod_files::blocking::future(async { std::fs::File::open(path) }).await.what(what)?;
-        let address = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd());
+        let (mut address, mut _dir) = (self.dir.join(SOCKET), None);
+        if UnixAddr::new(&address).is_err() {
+            // Going through a file descriptor keeps the socket address short, however long the state directory's path is.
+            let path = self.dir.clone();
+            let dir = isopod_files::blocking::future(async { std::fs::File::open(path) }).await.what(what)?;
+            address = format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd()).into();
+            _dir = Some(dir);
+        }
         let socket = self.connect(&address).await.what(what)?;
         let bytes = encode(&Request { version: VERSION, call });
         let mut sent = 0;
         while sent < bytes.len() {
-            let fds = if sent == 0 { fds } else { &[] };
-            sent += socket
-                .async_io(Interest::WRITABLE, || {
-                    send(socket.as_raw_fd(), &bytes[sent..], fds).map_err(std::io::Error::from)
-                })
-                .await
-                .what(what)?;
+            match send(socket.as_raw_fd(), &bytes[sent..], if sent == 0 { fds } else { &[] }) {
+                Err(nix::Error::EAGAIN) => {
+                    drop(
+                        register(socket.as_fd(), Interest::WRITABLE)
+                            .what(what)?
+                            .writable()
+                            .await
+                            .what(what)?,
+                    );
+                }
+                count => sent += count.what(what)?,
+            }
         }
-        Ok(Replies { socket, buffer: Vec::new(), fds: Vec::new() })
+        Ok(Replies {
+            socket: register(socket, Interest::READABLE).what(what)?,
+            buffer: Vec::new(),
+            fds: Vec::new(),
+        })
     }
 
     /// Sends a request, and waits for its first reply.
@@ -159,6 +177,15 @@ impl ShimClient {
         }
     }
 
+    /// Runs a process to its end. With `only_exit`, the caller must have a deadline.
+    pub(crate) async fn run(&self, exec: Exec, fds: &[RawFd]) -> Result<Exit, Error> {
+        let mut replies = match exec.only_exit {
+            true => self.request(Call::Exec(exec), fds).await?,
+            false => self.exec(exec, fds).await?,
+        };
+        replies.exited().await
+    }
+
     /// Attaches to a container. The reply carries a descriptor for its stdin.
     pub(crate) async fn attach(&self, streams: Streams, fds: &[RawFd]) -> Result<Replies, Error> {
         match self.first_reply(Call::Attach(streams), fds).await? {
@@ -166,6 +193,19 @@ impl ShimClient {
             (other, _) => Err(unexpected(&other)),
         }
     }
+}
+
+/// Never waits: a Unix socket connects at once or fails.
+fn dial(address: &Path) -> std::io::Result<OwnedFd> {
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let socket = socket(AddressFamily::Unix, SockType::Stream, flags, None)?;
+    connect(socket.as_raw_fd(), &UnixAddr::new(address)?)?;
+    Ok(socket)
+}
+
+fn register<T: AsFd + AsRawFd>(socket: T, interest: Interest) -> std::io::Result<AsyncFd<T>> {
+    // SAFETY: the descriptor is owned or borrowed, so it stays open and the same for as long as it is registered.
+    Ok(unsafe { AsyncFd::register_with_interest(socket, interest) }?)
 }
 
 fn unexpected(reply: &Reply) -> Error {
@@ -191,7 +231,7 @@ impl Replies {
             }
             let Self { socket, buffer, fds } = self;
             let n = socket
-                .async_io(Interest::READABLE, || {
+                .async_io(Interest::READABLE, |socket| {
                     receive(socket.as_raw_fd(), buffer, fds).map_err(std::io::Error::from)
                 })
                 .await
@@ -227,6 +267,28 @@ pub(crate) async fn blocking<T: Send + 'static>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_long_request_reaches_a_shim_at_a_long_path() {
+        let root = tempfile::tempdir().unwrap();
+        let (short, long) = (root.path().join("s"), root.path().join("s".repeat(200)));
+        std::fs::create_dir(&short).unwrap();
+        let listener = tokio::net::UnixListener::bind(short.join(SOCKET)).unwrap();
+        std::fs::rename(&short, &long).unwrap();
+        // More than the buffer of a socket holds.
+        let id = "x".repeat(2 << 20);
+        let serve = async {
+            use tokio::io::{AsyncReadExt, AsyncWriteExt};
+            let (mut socket, _) = listener.accept().await.unwrap();
+            let mut bytes = Vec::new();
+            while decode::<Request>(&mut bytes).unwrap().is_none() {
+                assert_ne!(socket.read_buf(&mut bytes).await.unwrap(), 0);
+            }
+            socket.write_all(&encode(&Reply::Done)).await.unwrap();
+        };
+        let shim = ShimClient::new(&long);
+        tokio::join!(shim.remove(&id), serve).0.unwrap();
+    }
 
     #[tokio::test(start_paused = true)]
     async fn calls_to_a_shim_that_does_not_answer_time_out() {

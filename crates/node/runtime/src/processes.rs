@@ -1,4 +1,7 @@
 //! Running commands in containers.
+//!
+//! Probes make this the most frequent call of a quiet node. It therefore uses no file, so that it can stay on its async
+//! worker, and a command without output wakes it once.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::time::Duration;
@@ -30,10 +33,9 @@ pub(crate) fn output_pipe() -> Result<(Receiver, OwnedFd), Error> {
 async fn collect(mut pipe: Receiver, exited: &CancellationToken) -> Vec<u8> {
     let mut kept = Vec::new();
     let read = async {
-        let mut chunk = vec![0; 16 * 1024];
-        while let Ok(n @ 1..) = pipe.read(&mut chunk).await {
-            let room = OUTPUT_BYTES_MAX - kept.len();
-            kept.extend_from_slice(&chunk[..n.min(room)]);
+        let _ = (&mut pipe).take(OUTPUT_BYTES_MAX as u64).read_to_end(&mut kept).await;
+        if kept.len() == OUTPUT_BYTES_MAX {
+            let _ = tokio::io::copy(&mut pipe, &mut tokio::io::sink()).await;
         }
     };
     let held_open = async {
@@ -59,7 +61,9 @@ impl Inner {
         if args.is_empty() {
             return Err(Error::invalid("no command specified"));
         }
-        if !container.is_running() {
+        // The record is locked while it is written.
+        let is_running = container.record.try_lock().map(|record| record.is_running());
+        if !is_running.unwrap_or_else(|| isopod_files::blocking::run(|| container.is_running())) {
             return Err(Error::Precondition(format!("container {} is not running", container.id)));
         }
         let (stdout, stdout_fd) = output_pipe()?;
@@ -72,12 +76,14 @@ impl Inner {
             stdout: true,
             stderr: true,
             kill_on_close: true,
+            only_exit: timeout > 0,
         };
         let run = async {
             let fds = [stdout_fd.as_raw_fd(), stderr_fd.as_raw_fd()];
-            let mut replies = container.sandbox.shim.exec(exec, &fds).await?;
+            let exit = container.sandbox.shim.run(exec, &fds).await;
+            // Not earlier, or the end of the output would wake this task just before the exit does.
             drop((stdout_fd, stderr_fd));
-            replies.exited().await
+            exit
         };
         let exited = CancellationToken::new();
         let exit = async {

@@ -86,6 +86,10 @@ pub(crate) struct ContainerRecord {
 }
 
 impl ContainerRecord {
+    pub(crate) fn is_running(&self) -> bool {
+        self.started_at > 0 && self.finished_at == 0
+    }
+
     /// Records the start. Returns false if it was known.
     pub(crate) fn start(&mut self, pid: i32, at: i64) -> bool {
         if self.started_at != 0 {

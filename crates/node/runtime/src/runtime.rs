@@ -313,8 +313,7 @@ impl Sandbox {
 
 impl Container {
     pub(crate) fn is_running(&self) -> bool {
-        let record = self.record.lock();
-        record.started_at > 0 && record.finished_at == 0
+        self.record.lock().is_running()
     }
 
     pub(crate) fn has_ended(&self) -> bool {

@@ -228,6 +228,7 @@ impl Inner {
             stdout: command.stdout,
             stderr: command.stderr,
             kill_on_close: false,
+            only_exit: false,
         };
         let numbers: Vec<_> = theirs.iter().map(AsRawFd::as_raw_fd).collect();
         let replies = container.sandbox.shim.exec(exec, &numbers).await?;
@@ -251,6 +252,7 @@ impl Inner {
             stdout: false,
             stderr: false,
             kill_on_close: false,
+            only_exit: false,
         };
         let mut replies = container.sandbox.shim.exec(exec, &[]).await?;
         let terminal =

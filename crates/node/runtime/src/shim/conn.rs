@@ -21,6 +21,8 @@ pub(crate) struct Conn {
     pub(crate) watcher: bool,
     /// A process to kill when this connection closes.
     pub(crate) kill_on_close: Option<i32>,
+    /// Whether its last reply is queued.
+    pub(crate) answered: bool,
     closed: bool,
 }
 
@@ -34,6 +36,7 @@ impl Conn {
             output: VecDeque::new(),
             watcher: false,
             kill_on_close: None,
+            answered: false,
             closed: false,
         })
     }
@@ -93,6 +96,6 @@ impl Conn {
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.closed
+        self.closed || (self.answered && self.output.is_empty())
     }
 }

@@ -4,8 +4,6 @@
 //! do it itself. The steps are in `init.rs`.
 #![allow(unsafe_code, reason = "fork, and the default actions of signals")]
 
-use std::ffi::CString;
-use std::io::Read;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::path::Path;
 
@@ -22,6 +20,10 @@ use crate::cgroup::Cgroups;
 pub(crate) enum Report {
     /// Carries the terminal's file descriptor.
     Terminal,
+    /// Carries a file with the settings for a container's execs.
+    Plan,
+    /// The process of an exec exists, and has yet to execute its program.
+    Forked { pid: i32 },
     /// The process has executed its program.
     Running { pid: i32 },
     /// The process failed to start.
@@ -41,9 +43,17 @@ pub(crate) struct Stdio {
 pub(crate) fn in_child(
     work: impl FnOnce(&OwnedFd) -> Result<(), ShimError>,
 ) -> std::io::Result<(OwnedFd, Pid)> {
-    let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
     // SAFETY: the shim has one thread.
-    match unsafe { fork() }? {
+    in_child_of(|| unsafe { fork() }, work)
+}
+
+/// As [`in_child`], with another way to fork.
+pub(super) fn in_child_of(
+    fork: impl FnOnce() -> nix::Result<ForkResult>,
+    work: impl FnOnce(&OwnedFd) -> Result<(), ShimError>,
+) -> std::io::Result<(OwnedFd, Pid)> {
+    let (ours, theirs) = socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC)?;
+    match fork()? {
         ForkResult::Parent { child } => Ok((ours, child)),
         ForkResult::Child => {
             drop(ours);
@@ -92,57 +102,4 @@ pub(crate) fn create(
     let cgroups = if bundle == Path::new(&start.bundle) { cgroups.mounted() } else { Cgroups::detect()? };
     let pid = super::init::start(start, &bundle, stdio, to, cgroups)?;
     report(to, &Report::Running { pid }, &[])
-}
-
-/// The error that the new process wrote before `execve`; `None` on success.
-pub(crate) fn read_status(status: OwnedFd) -> Option<String> {
-    let mut text = String::new();
-    match std::fs::File::from(status).read_to_string(&mut text) {
-        Ok(0) => None,
-        Ok(_) => Some(text),
-        Err(e) => Some(format!("failed to read the status of the new process: {e}")),
-    }
-}
-
-/// Executes `args[0]`, searching `path` unless it contains a slash. Returns only on failure, with the message that
-/// other runtimes use.
-pub(crate) fn execute(args: &[String], path: &str) -> String {
-    let Some(program) = args.first().filter(|p| !p.is_empty()) else {
-        return "no command specified".to_owned();
-    };
-    let c_args: Result<Vec<CString>, _> = args.iter().map(|arg| CString::new(arg.as_bytes())).collect();
-    let Ok(c_args) = c_args else { return "an argument contains a NUL byte".to_owned() };
-    if program.contains('/') {
-        let error = execv(program, &c_args);
-        return format!("exec: {program:?}: stat {program}: {}: unknown", describe(error));
-    }
-    let mut denied = false;
-    for dir in path.split(':').filter(|dir| !dir.is_empty()) {
-        match execv(&format!("{dir}/{program}"), &c_args) {
-            nix::Error::ENOENT | nix::Error::ENOTDIR => {}
-            nix::Error::EACCES => denied = true,
-            error => return format!("exec: {program:?}: {}: unknown", describe(error)),
-        }
-    }
-    match denied {
-        true => format!("exec: {program:?}: permission denied: unknown"),
-        false => format!("exec: {program:?}: executable file not found in $PATH: unknown"),
-    }
-}
-
-fn execv(path: &str, args: &[CString]) -> nix::Error {
-    let Ok(path) = CString::new(path) else { return nix::Error::EINVAL };
-    match nix::unistd::execv(&path, args) {
-        Err(error) => error,
-        Ok(never) => match never {},
-    }
-}
-
-fn describe(error: nix::Error) -> &'static str {
-    match error {
-        nix::Error::ENOENT => "no such file or directory",
-        nix::Error::EACCES => "permission denied",
-        nix::Error::ENOEXEC => "exec format error",
-        other => other.desc(),
-    }
 }

@@ -19,11 +19,8 @@ pub(crate) enum ShimError {
     NoContainer { id: String },
     #[error("the container is not running: {0}")]
     NotRunning(#[source] nix::Error),
-    #[error("the container's configuration has no process")]
-    NoProcess,
-    /// The new process failed before `execve`, and wrote this message to its status pipe.
-    #[error("{message}")]
-    Exec { message: String },
+    #[error("failed to receive the settings of the process")]
+    NoPlan,
     #[error("{} create: {status}", runtime.display())]
     OciCreate { runtime: PathBuf, status: ExitStatus },
     #[error("{stderr}")]

@@ -1,122 +1,194 @@
-//! Runs an additional process in a container (`exec`).
+//! Runs an additional process in a container (`exec`), for probes, hooks and `kubectl exec`.
 //!
-//! The order matters: set the cgroup and OOM score while the host's files are still visible; enter all namespaces in
-//! one call; fork, since only children enter a PID namespace; then run the steps in `process.rs`, as the container's
-//! init process does.
-#![allow(unsafe_code, reason = "pidfd_open and clone with flags have no safe wrapper")]
+//! | process | is in | does |
+//! |---|---|---|
+//! | planner | the shim's cgroup and namespaces | before a container's first exec, reduces its spec to a [`Plan`] |
+//! | intermediate | the container's cgroup and namespaces, but for the PID namespace | starts the last one, and exits |
+//! | the process | the container | runs the steps in `process.rs`, as the container's init does |
+//!
+//! All are children of the shim. It keeps the plan, of a few KiB, but never parses a spec or compiles a filter, which
+//! would block it and grow its heap. A fork faults on each page of code that it runs and each page that it writes, so
+//! the last two find their arguments ready, and usually allocate nothing.
+//!
+//! The order matters: set the cgroup and OOM score while the host's files are still visible; close the shim's
+//! descriptors; enter all namespaces in one call; and only then start a process that the container can see.
+#![allow(unsafe_code, reason = "fork, pidfd_open and closing descriptors by number")]
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs::File;
-use std::io::Write;
-use std::os::fd::{FromRawFd, OwnedFd};
+use std::io::{BufReader, Seek, Write};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
 
-use libcontainer::oci_spec::runtime::Spec;
-use nix::fcntl::OFlag;
+use libcontainer::oci_spec::runtime::{PosixRlimit, Spec};
+use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::sched::{CloneFlags, setns};
-use nix::unistd::{Uid, pipe2, setsid};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::stat::Mode;
+use nix::unistd::{Pid, Uid, fork, setsid, write};
+use serde::{Deserialize, Serialize};
 
-use super::create::{Report, Stdio, read_status, report};
+use super::create::{Report, Stdio, in_child_of, report};
 use super::error::{FailedTo, ShimError};
-use super::init::clone_flag;
-use super::process::{self, PreparedProcess};
-use super::protocol::Exec;
+use super::fork::{close_all_but, continue_in_sibling, fork_into};
+use super::init::{MESSAGE_CHARS_MAX, clone_flag};
+use super::keyring::Keyring;
+use super::process::{self, PreparedProcess, ProcessSettings, process_of};
+use super::program::Program;
+use super::protocol::{Exec, Start};
 use super::seccomp::Filter;
-use crate::cgroup::Cgroups;
+use crate::cgroup::{Cgroups, Entrance};
 use crate::error::{Context, Error};
 
-/// The container to run in.
-pub(crate) struct Target<'a> {
-    pub(crate) pid: i32,
-    pub(crate) bundle: &'a str,
-    pub(crate) cgroup: &'a str,
+/// What an exec needs of a container's spec.
+#[derive(Serialize, Deserialize)]
+struct Plan {
+    /// `CLONE_NEW*` flags.
+    namespaces: libc::c_int,
+    oom_score_adj: Option<String>,
+    rlimits: Option<Vec<PosixRlimit>>,
+    keyring: Keyring,
+    process: ProcessSettings,
+    filter: Option<Filter>,
+}
+
+/// The planner's part: reports the plan in a memfd, since an environment may be longer than a report.
+pub(super) fn plan(start: &Start, to: &OwnedFd) -> Result<(), ShimError> {
+    let bundle = Path::new(&start.bundle);
+    let spec = Spec::load(bundle.join("config.json")).failed_to("read the container's configuration")?;
+    let process = process_of(&spec)?;
+    let namespaces =
+        spec.linux().as_ref().and_then(|linux| linux.namespaces().as_ref()).into_iter().flatten();
+    let plan = Plan {
+        namespaces: namespaces.fold(0, |all, namespace| all | clone_flag(namespace.typ()).bits()),
+        oom_score_adj: process.oom_score_adj().map(|score| score.to_string()),
+        rlimits: process.rlimits().clone(),
+        keyring: Keyring::of(&start.id, &spec)?,
+        process: ProcessSettings::of(process)?,
+        filter: Filter::of(&spec, bundle)?,
+    };
+    let action = "write the settings of the process";
+    let mut file = File::from(memfd_create(c"plan", MFdFlags::MFD_CLOEXEC).failed_to(action)?);
+    let bytes = serde_json::to_vec(&plan).failed_to(action)?;
+    file.write_all(&bytes).and_then(|()| file.rewind()).failed_to(action)?;
+    report(to, &Report::Plan, &[file.as_raw_fd()])
+}
+
+/// A running container that is ready for execs.
+pub(super) struct Target {
+    plan: Plan,
+    entrance: Entrance,
+    pid: i32,
+    cgroup: String,
     /// The host UID of the container's process.
-    pub(crate) uid: u32,
-    pub(crate) cgroups: Cgroups,
+    uid: Uid,
 }
 
-/// Runs in a child of the shim: starts the process, and reports.
-pub(crate) fn exec(request: &Exec, target: &Target<'_>, stdio: Stdio, to: &OwnedFd) -> Result<(), ShimError> {
-    // Until `execve` this process holds the shim's descriptors, and processes in the container could ptrace it.
-    nix::sys::prctl::set_dumpable(false).failed_to("make the process non-dumpable")?;
-    let spec = Spec::load(Path::new(target.bundle).join("config.json"))
-        .failed_to("read the container's configuration")?;
-    let process = spec.process().as_ref().ok_or(ShimError::NoProcess)?;
-    let filter = Filter::of(&spec, Path::new(target.bundle))?;
-    let cgroups = &target.cgroups;
-    cgroups.join(target.cgroup, target.pid, std::process::id()).failed_to("join the container's cgroup")?;
-    if let Some(score) = process.oom_score_adj() {
-        // Lowering needs a capability that the host may withhold; the process then keeps the shim's score.
-        let _ = File::options()
-            .write(true)
-            .open("/proc/self/oom_score_adj")
-            .and_then(|mut file| file.write_all(score.to_string().as_bytes()));
+impl Target {
+    /// `plan` is what the planner has reported, and `pid` that of the container's init.
+    pub(super) fn new(plan: OwnedFd, start: &Start, pid: i32, cgroups: &Cgroups) -> Result<Self, ShimError> {
+        let plan = serde_json::from_reader(BufReader::with_capacity(1024, File::from(plan)));
+        Ok(Self {
+            plan: plan.failed_to("read the settings of the process")?,
+            entrance: cgroups.entrance(&start.cgroup).failed_to("open the container's cgroup")?,
+            pid,
+            cgroup: start.cgroup.clone(),
+            uid: Uid::from_raw(start.uid),
+        })
     }
-    process::set_rlimits(process)?;
-    for pipe in [&stdio.stdin, &stdio.stdout, &stdio.stderr].into_iter().flatten() {
-        // So that a program may open /dev/stdout by name.
-        let _ = nix::unistd::fchown(pipe, Some(Uid::from_raw(target.uid)), None);
-    }
-    enter_namespaces(&spec, target.pid)?;
-    let (status_in, status_out) = pipe2(OFlag::O_CLOEXEC).failed_to("create a pipe")?;
-    // SAFETY: without a stack and with one thread, clone is fork; the child's parent is the shim.
-    let pid = unsafe { libc::syscall(libc::SYS_clone, libc::CLONE_PARENT | libc::SIGCHLD, 0, 0, 0, 0) };
-    match pid {
-        -1 => Err(nix::Error::last()).failed_to("fork"),
-        0 => {
-            drop(status_in);
-            let Err(error) = become_process(request, &spec, filter.as_ref(), stdio, to);
-            let message = error.to_string();
-            let _ = File::from(status_out).write_all(message.as_bytes());
-            // SAFETY: ends the child.
-            unsafe { libc::_exit(127) }
-        }
-        pid => {
-            drop(status_out);
-            drop(stdio);
-            match read_status(status_in) {
-                None => report(to, &Report::Running { pid: i32::try_from(pid).unwrap_or(-1) }, &[]),
-                Some(message) => Err(ShimError::Exec { message }),
+
+    /// Forks the intermediate process, and returns it with the socket of the reports. After `Forked`, that is closed by
+    /// `execve` unless `Failed` follows.
+    pub(super) fn spawn(
+        &self,
+        request: &Exec,
+        stdio: Stdio,
+        cgroups: &Cgroups,
+    ) -> Result<(OwnedFd, Pid), ShimError> {
+        let program = self.plan.process.program(&request.args)?;
+        let is_in_v2 = Cell::new(false);
+        let fork_intermediate = || {
+            // A cgroup with children may refuse processes, and the seccomp profile of a node in a container, clone3.
+            // SAFETY: the shim has one thread.
+            let forked = self.entrance.open_v2().and_then(|cgroup| unsafe { fork_into(&cgroup) }.ok());
+            is_in_v2.set(forked.is_some());
+            // SAFETY: the shim has one thread.
+            forked.map_or_else(|| unsafe { fork() }, Ok)
+        };
+        let intermediate = |to: &OwnedFd| {
+            // Until `execve` the memory is a copy of the shim's, and processes in the container could ptrace it.
+            nix::sys::prctl::set_dumpable(false).failed_to("make the process non-dumpable")?;
+            if !self.entrance.enter(is_in_v2.get()) {
+                let joined = cgroups.join(&self.cgroup, self.pid, std::process::id());
+                joined.failed_to("join the container's cgroup")?;
             }
+            self.enter(&stdio, to)?;
+            let run = || {
+                let Err(error) = self.become_process(&program, request.tty, stdio, to);
+                let message = error.to_string().chars().take(MESSAGE_CHARS_MAX).collect();
+                write_report(to, &Report::Failed { message }, &mut [0; 8 * MESSAGE_CHARS_MAX]);
+            };
+            let Err(error) =
+                continue_in_sibling(run, |pid| write_report(to, &Report::Forked { pid }, &mut [0; 64]));
+            Err(error).failed_to("fork")
+        };
+        in_child_of(fork_intermediate, intermediate).failed_to("fork")
+    }
+
+    /// What needs the host's root comes before the user namespace.
+    fn enter(&self, stdio: &Stdio, to: &OwnedFd) -> Result<(), ShimError> {
+        if let Some(score) = &self.plan.oom_score_adj {
+            // Lowering needs a capability that the host may withhold; the process then keeps the shim's score.
+            let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())
+                .and_then(|file| write(file, score.as_bytes()));
         }
+        let streams = [stdio.stdin.as_ref(), stdio.stdout.as_ref(), stdio.stderr.as_ref()];
+        let mut kept = [streams[0], streams[1], streams[2], Some(to)].map(|fd| fd.map(AsRawFd::as_raw_fd));
+        // SAFETY: the others are the shim's, whose code this process never returns to.
+        unsafe { close_all_but(&mut kept) }.failed_to("close the shim's descriptors")?;
+        process::set_rlimits(self.plan.rlimits.as_deref())?;
+        for pipe in streams.into_iter().flatten() {
+            // So that a program may open /dev/stdout by name.
+            let _ = nix::unistd::fchown(pipe, Some(self.uid), None);
+        }
+        // SAFETY: a system call that makes a descriptor.
+        let pidfd = unsafe { libc::syscall(libc::SYS_pidfd_open, self.pid, 0) };
+        let number = i32::try_from(nix::Error::result(pidfd).map_err(ShimError::NotRunning)?).unwrap_or(-1);
+        // SAFETY: the descriptor was just made for us.
+        let pidfd = unsafe { OwnedFd::from_raw_fd(number) };
+        let namespaces = CloneFlags::from_bits_retain(self.plan.namespaces);
+        setns(pidfd, namespaces).failed_to("enter the container's namespaces")?;
+        if namespaces.contains(CloneFlags::CLONE_NEWUSER) {
+            process::become_root()?;
+        }
+        Ok(())
+    }
+
+    /// Returns only if it fails.
+    fn become_process(
+        &self,
+        program: &Program,
+        tty: bool,
+        stdio: Stdio,
+        to: &OwnedFd,
+    ) -> Result<Infallible, Error> {
+        let Plan { keyring, process: settings, filter, .. } = &self.plan;
+        setsid().what(|| "start a session".to_owned())?;
+        match tty {
+            true => drop(process::connect_terminal(settings.uid(), to)?),
+            false => process::connect_streams(stdio)?,
+        }
+        keyring.join()?;
+        Err(PreparedProcess::new(settings, filter.as_ref(), tty)?.execute(program))
     }
 }
 
-fn enter_namespaces(spec: &Spec, pid: i32) -> Result<(), ShimError> {
-    // SAFETY: a system call that makes a descriptor.
-    let pidfd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) };
-    if pidfd < 0 {
-        return Err(ShimError::NotRunning(nix::Error::last()));
-    }
-    let number = i32::try_from(pidfd).unwrap_or(-1);
-    // SAFETY: the descriptor was just made for us.
-    let pidfd = unsafe { OwnedFd::from_raw_fd(number) };
-    let mut flags = CloneFlags::empty();
-    let namespaces = spec.linux().as_ref().and_then(|linux| linux.namespaces().as_ref());
-    for namespace in namespaces.into_iter().flatten() {
-        flags |= clone_flag(namespace.typ());
-    }
-    setns(pidfd, flags).failed_to("enter the container's namespaces")?;
-    if flags.contains(CloneFlags::CLONE_NEWUSER) {
-        process::become_root()?;
-    }
-    Ok(())
-}
-
-/// Returns only if it fails.
-fn become_process(
-    request: &Exec,
-    spec: &Spec,
-    filter: Option<&Filter>,
-    stdio: Stdio,
-    to: &OwnedFd,
-) -> Result<Infallible, Error> {
-    setsid().what(|| "start a session".to_owned())?;
-    match request.tty {
-        true => drop(process::connect_terminal(process::process_of(spec)?.user().uid(), to)?),
-        false => process::connect_streams(stdio)?,
-    }
-    super::keyring::join(&request.id, spec)?;
-    Err(PreparedProcess::new(spec, filter, request.tty)?.execute(&request.args))
+/// Allocates nothing, and uses `write`, which every seccomp profile that lets a program print allows.
+fn write_report(to: &OwnedFd, report: &Report, buffer: &mut [u8]) {
+    let mut rest = &mut *buffer;
+    let _ = serde_json::to_writer(&mut rest, report);
+    let unused = rest.len();
+    let _ = write(to, &buffer[..buffer.len() - unused]);
 }

@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use super::create::Stdio;
 use super::device_filter;
 use super::mount_namespace::{MountNamespace, Origin};
-use super::process::{self, PreparedProcess, process_of};
+use super::process::{self, PreparedProcess, ProcessSettings, process_of};
 use super::protocol::{Start, receive};
 use super::rootfs::Rootfs;
 use super::seccomp::Filter;
@@ -38,7 +38,7 @@ use crate::error::{Context, Error};
 use crate::spec::StagedMount;
 
 /// Longest error that is passed on, in characters: a message must fit what `receive` reads at once.
-const MESSAGE_CHARS_MAX: usize = 1024;
+pub(super) const MESSAGE_CHARS_MAX: usize = 1024;
 
 /// A message between the three processes; one packet each.
 #[derive(Debug, Serialize, Deserialize)]
@@ -150,7 +150,7 @@ impl Container<'_> {
         if !new.contains(CloneFlags::CLONE_NEWNS) {
             return Err(Error::invalid("the OCI spec has no new mount namespace"));
         }
-        process::set_rlimits(process)?;
+        process::set_rlimits(process.rlimits().as_deref())?;
         // A pod's root user cannot enter the template, and starts in a bare root, which has few mounts.
         let has_bare_root = joined.iter().any(|(flag, ..)| *flag == CloneFlags::CLONE_NEWUSER);
         let has_hooks = self.spec.hooks().is_some();
@@ -234,11 +234,12 @@ impl Container<'_> {
             false => process::connect_streams(stdio)?,
         }
         rootfs.finish()?;
-        super::keyring::join(&self.start.id, self.spec)?;
-        let prepared = PreparedProcess::new(self.spec, self.filter.as_ref(), false)?;
+        super::keyring::Keyring::of(&self.start.id, self.spec)?.join()?;
+        let settings = ProcessSettings::of(process)?;
+        let prepared = PreparedProcess::new(&settings, self.filter.as_ref(), false)?;
         self.run_hooks("startContainer", Hooks::start_container, ContainerStatus::Created, pid)?;
         send(creator, &Message::Executing)?;
-        Err(prepared.execute(process.args().as_deref().unwrap_or_default()))
+        Err(prepared.execute(&settings.program(process.args().as_deref().unwrap_or_default())?))
     }
 
     /// `pid` is that of init in the PID namespace of the caller.

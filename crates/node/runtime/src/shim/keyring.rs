@@ -7,6 +7,7 @@ use std::ffi::CString;
 
 use libcontainer::oci_spec::runtime::{LinuxSeccomp, LinuxSeccompAction, Spec};
 use nix::libc;
+use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Error};
 
@@ -14,30 +15,40 @@ use crate::error::{Context, Error};
 const PERMISSIONS: libc::c_ulong = 0x3f1b_0000;
 const KEYRING_CALLS: [&str; 3] = ["add_key", "keyctl", "request_key"];
 
-/// Joins the container's keyring, and creates it if it is missing.
-pub(super) fn join(container: &str, spec: &Spec) -> Result<(), Error> {
-    let name = CString::new(format!("_ses.{container}")).map_err(Error::invalid)?;
-    // SAFETY: the name is a C string.
-    let joined = unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, name.as_ptr()) };
-    match nix::Error::result(joined) {
-        Ok(keyring) => {
-            // SAFETY: a system call on numbers. It fails only if the container has restricted its own keyring.
-            unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_SETPERM, keyring, PERMISSIONS) };
-            Ok(())
+/// The session keyring of a container.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Keyring {
+    name: CString,
+    /// The container's seccomp profile keeps it from using any keyring.
+    is_blocked: bool,
+}
+
+impl Keyring {
+    pub(super) fn of(container: &str, spec: &Spec) -> Result<Self, Error> {
+        let name = CString::new(format!("_ses.{container}")).map_err(Error::invalid)?;
+        let profile = spec.linux().as_ref().and_then(|linux| linux.seccomp().as_ref());
+        Ok(Self { name, is_blocked: profile.is_some_and(blocks_keyrings) })
+    }
+
+    /// Joins the keyring, and creates it if it is missing.
+    pub(super) fn join(&self) -> Result<(), Error> {
+        let name = self.name.as_ptr();
+        // SAFETY: the name is a C string.
+        let joined = unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_JOIN_SESSION_KEYRING, name) };
+        match nix::Error::result(joined) {
+            Ok(keyring) => {
+                // SAFETY: a system call on numbers. It fails only if the container has restricted its own keyring.
+                unsafe { libc::syscall(libc::SYS_keyctl, libc::KEYCTL_SETPERM, keyring, PERMISSIONS) };
+                Ok(())
+            }
+            // The kernel has no keyrings, or an outer seccomp filter, which the container inherits, blocks them.
+            Err(nix::Error::ENOSYS | nix::Error::EPERM) => Ok(()),
+            // An unprivileged user's quota is 200 keys, which must not limit the number of ordinary containers.
+            Err(_) if self.is_blocked => Ok(()),
+            Err(e) => {
+                Err(e).what(|| "create a session keyring (see the sysctl kernel.keys.maxkeys)".to_owned())
+            }
         }
-        // The kernel has no keyrings, or an outer seccomp filter, which the container inherits, blocks them.
-        Err(nix::Error::ENOSYS | nix::Error::EPERM) => Ok(()),
-        // An unprivileged user's quota is 200 keys, which must not limit the number of ordinary containers.
-        Err(_)
-            if spec
-                .linux()
-                .as_ref()
-                .and_then(|linux| linux.seccomp().as_ref())
-                .is_some_and(blocks_keyrings) =>
-        {
-            Ok(())
-        }
-        Err(e) => Err(e).what(|| "create a session keyring (see the sysctl kernel.keys.maxkeys)".to_owned()),
     }
 }
 

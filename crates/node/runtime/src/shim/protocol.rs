@@ -102,6 +102,9 @@ pub(crate) struct Exec {
     pub(crate) stderr: bool,
     /// Kill the process when the connection closes, which means that the caller timed out.
     pub(crate) kill_on_close: bool,
+    /// The caller need not be woken for `Started`. A shim of an older release sends it anyway.
+    #[serde(default)]
+    pub(crate) only_exit: bool,
 }
 
 /// The streams of a container to attach to. The request carries the output descriptors, and the reply the one for stdin

@@ -1,5 +1,7 @@
 //! The shim's event loop: one thread, one `poll`, no blocking calls.
 
+mod execs;
+
 use std::collections::BTreeMap;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::os::unix::net::UnixListener;
@@ -17,7 +19,7 @@ use super::conn::Conn;
 use super::container::{Container, make_streams, nanos};
 use super::create::{Report, Stdio, create, in_child};
 use super::error::{FailedTo, ShimError};
-use super::exec::{Target, exec};
+use super::exec::Target;
 use super::external;
 use super::gvisor::Runsc;
 use super::logs::{Log, Stream};
@@ -43,6 +45,8 @@ pub(crate) struct Shim {
     conns: BTreeMap<u64, Conn>,
     next_conn: u64,
     containers: BTreeMap<String, Container>,
+    /// The running containers that have had an exec, by ID.
+    targets: BTreeMap<String, Target>,
     jobs: Vec<Job>,
     /// Connections that wait for an exec process to exit, by PID.
     execs: BTreeMap<i32, u64>,
@@ -55,6 +59,8 @@ pub(crate) struct Shim {
 /// A child of the shim that starts a process.
 struct Job {
     pid: Pid,
+    /// The process of an exec, which continues the job of the child.
+    forked: Option<Pid>,
     reports: OwnedFd,
     conn: u64,
     terminal: Option<OwnedFd>,
@@ -63,6 +69,7 @@ struct Job {
 
 enum JobKind {
     Start { start: Start, ours: Stdio, log: Log },
+    Plan { request: Exec, fds: Vec<OwnedFd> },
     Exec { request: Exec },
 }
 
@@ -100,6 +107,7 @@ impl Shim {
             conns: BTreeMap::new(),
             next_conn: 0,
             containers: BTreeMap::new(),
+            targets: BTreeMap::new(),
             jobs: Vec::new(),
             execs: BTreeMap::new(),
             unclaimed: Vec::new(),
@@ -284,7 +292,7 @@ impl Shim {
         let until = Instant::now() + EXIT_TIMEOUT;
         // Only once, since a reaped PID may be reused.
         for job in &self.jobs {
-            let _ = kill(job.pid, Signal::SIGKILL);
+            let _ = kill(job.forked.unwrap_or(job.pid), Signal::SIGKILL);
         }
         loop {
             for container in self.containers.values().filter(|c| c.state.exit.is_none()) {
@@ -350,34 +358,7 @@ impl Shim {
         match child {
             Ok((reports, pid)) => {
                 let work = JobKind::Start { start, ours, log };
-                self.jobs.push(Job { pid, reports, conn, terminal: None, work });
-            }
-            Err(e) => self.fail(conn, format!("failed to fork: {e}")),
-        }
-    }
-
-    fn exec(&mut self, conn: u64, request: Exec, fds: Vec<OwnedFd>) {
-        let Some(container) = self.containers.get(&request.id).filter(|c| c.state.exit.is_none()) else {
-            return self.fail(conn, format!("container {} is not running", request.id));
-        };
-        let target = Target {
-            pid: container.state.pid,
-            bundle: &container.start.bundle,
-            cgroup: &container.start.cgroup,
-            uid: container.start.uid,
-            cgroups: self.cgroups.mounted(),
-        };
-        let mut fds = fds.into_iter();
-        let mut take = |wanted: bool| if wanted { fds.next() } else { None };
-        let stdio =
-            Stdio { stdin: take(request.stdin), stdout: take(request.stdout), stderr: take(request.stderr) };
-        let child = in_child(|to| match Runsc::of(&container.start, &self.dir) {
-            Some(runsc) => runsc.exec(&request, stdio, to),
-            None => exec(&request, &target, stdio, to),
-        });
-        match child {
-            Ok((reports, pid)) => {
-                self.jobs.push(Job { pid, reports, conn, terminal: None, work: JobKind::Exec { request } });
+                self.jobs.push(Job { pid, forked: None, reports, conn, terminal: None, work });
             }
             Err(e) => self.fail(conn, format!("failed to fork: {e}")),
         }
@@ -423,15 +404,22 @@ impl Shim {
         let (mut bytes, mut fds) = (Vec::new(), Vec::new());
         let report = match receive(job.reports.as_raw_fd(), &mut bytes, &mut fds) {
             Err(nix::Error::EAGAIN | nix::Error::EINTR) => return,
-            Ok(0) | Err(_) => {
-                Report::Failed { message: "the process exited before executing the command".into() }
-            }
+            Ok(0) | Err(_) => match job.forked {
+                Some(pid) => Report::Running { pid: pid.as_raw() },
+                None => Report::Failed { message: "the process exited before executing the command".into() },
+            },
             Ok(_) => serde_json::from_slice(&bytes).unwrap_or_else(|e| Report::Failed {
                 message: format!("invalid report from the child process: {e}"),
             }),
         };
+        let child = job.pid.as_raw();
         match report {
-            Report::Terminal => job.terminal = fds.pop(),
+            Report::Terminal => return job.terminal = fds.pop(),
+            Report::Forked { pid } => return job.forked = Some(Pid::from_raw(pid)),
+            Report::Plan => {
+                let job = self.jobs.swap_remove(i);
+                self.planned(job, fds.pop());
+            }
             Report::Failed { mut message } => {
                 let job = self.jobs.swap_remove(i);
                 if let JobKind::Start { start, ours, .. } = &job.work {
@@ -448,6 +436,8 @@ impl Shim {
                 self.running(job, pid);
             }
         }
+        // The child of an exec exits before its job ends, and its PID will be reused.
+        self.unclaimed.retain(|(pid, _)| *pid != child && !self.jobs.is_empty());
     }
 
     fn running(&mut self, job: Job, pid: i32) {
@@ -463,12 +453,15 @@ impl Shim {
                 self.reply(job.conn, &started, Vec::new());
                 self.publish(&id);
             }
+            JobKind::Plan { .. } => {}
             JobKind::Exec { request } => {
                 self.execs.insert(pid, job.conn);
                 match self.conns.get_mut(&job.conn) {
                     Some(conn) => {
                         conn.kill_on_close = request.kill_on_close.then_some(pid);
-                        conn.reply(&started, job.terminal.into_iter().collect());
+                        if !request.only_exit {
+                            conn.reply(&started, job.terminal.into_iter().collect());
+                        }
                     }
                     None if request.kill_on_close => {
                         let _ = kill(Pid::from_raw(-pid), Signal::SIGKILL);
@@ -527,7 +520,11 @@ impl Shim {
     fn ended(&mut self, pid: i32, mut exit: Exit) {
         if let Some(conn) = self.execs.remove(&pid) {
             self.gvisor_containers().for_each(|runsc| runsc.forget_exec(pid));
-            return self.reply(conn, &Reply::Exited(exit), Vec::new());
+            if let Some(conn) = self.conns.get_mut(&conn) {
+                conn.reply(&Reply::Exited(exit), Vec::new());
+                conn.answered = true;
+            }
+            return;
         }
         let found = self.containers.iter().find(|(_, c)| c.state.pid == pid && c.state.exit.is_none());
         let Some(id) = found.map(|(id, _)| id.clone()) else {
@@ -539,6 +536,7 @@ impl Shim {
             return;
         };
         let Some(container) = self.containers.get_mut(&id) else { return };
+        self.targets.remove(&id);
         exit.oom_killed = self.cgroups.oom_kills(&container.start.cgroup) > 0;
         if container.start.shared_pids {
             self.cgroups.kill(&container.start.cgroup);

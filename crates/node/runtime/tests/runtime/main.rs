@@ -6,6 +6,7 @@ mod calls;
 mod checkpoint;
 mod containers;
 mod crash;
+mod exec;
 mod faults;
 mod handlers;
 mod hardening;

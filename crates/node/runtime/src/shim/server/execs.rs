@@ -1,0 +1,58 @@
+//! The shim's part of an exec, whose processes `exec.rs` describes.
+
+use std::os::fd::OwnedFd;
+
+use super::{Job, JobKind, Shim};
+use crate::shim::create::{Stdio, in_child};
+use crate::shim::error::{FailedTo, ShimError};
+use crate::shim::exec::{Target, plan};
+use crate::shim::gvisor::Runsc;
+use crate::shim::protocol::Exec;
+
+impl Shim {
+    pub(super) fn exec(&mut self, conn: u64, request: Exec, fds: Vec<OwnedFd>) {
+        let Some(container) = self.containers.get(&request.id).filter(|c| c.state.exit.is_none()) else {
+            return self.fail(conn, format!("container {} is not running", request.id));
+        };
+        let (start, streams) = (&container.start, |fds| stdio(&request, fds));
+        let (child, work) = match (Runsc::of(start, &self.dir), self.targets.get(&request.id)) {
+            (Some(runsc), _) => {
+                let stdio = streams(fds);
+                (in_child(|to| runsc.exec(&request, stdio, to)).failed_to("fork"), JobKind::Exec { request })
+            }
+            (None, Some(target)) => {
+                (target.spawn(&request, streams(fds), &self.cgroups), JobKind::Exec { request })
+            }
+            (None, None) => {
+                (in_child(|to| plan(start, to)).failed_to("fork"), JobKind::Plan { request, fds })
+            }
+        };
+        match child {
+            Ok((reports, pid)) => {
+                self.jobs.push(Job { pid, forked: None, reports, conn, terminal: None, work })
+            }
+            Err(error) => self.fail(conn, error),
+        }
+    }
+
+    /// Keeps the plan that a job has reported, and runs the exec that has waited for it.
+    pub(super) fn planned(&mut self, job: Job, plan: Option<OwnedFd>) {
+        let JobKind::Plan { request, fds } = job.work else { return };
+        if let Some(container) = self.containers.get(&request.id).filter(|c| c.state.exit.is_none()) {
+            let target = plan
+                .ok_or(ShimError::NoPlan)
+                .and_then(|plan| Target::new(plan, &container.start, container.state.pid, &self.cgroups));
+            match target {
+                Ok(target) => self.targets.insert(request.id.clone(), target),
+                Err(error) => return self.fail(job.conn, error),
+            };
+        }
+        self.exec(job.conn, request, fds);
+    }
+}
+
+fn stdio(request: &Exec, fds: Vec<OwnedFd>) -> Stdio {
+    let mut fds = fds.into_iter();
+    let mut take = |wanted: bool| if wanted { fds.next() } else { None };
+    Stdio { stdin: take(request.stdin), stdout: take(request.stdout), stderr: take(request.stderr) }
+}

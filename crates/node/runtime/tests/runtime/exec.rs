@@ -1,0 +1,99 @@
+//! What the process of an exec shares with its container's init, and what it leaves in the shim. Needs root.
+
+use crate::support::{Node, container};
+use isopod_cri::RuntimeService;
+use isopod_cri::v1::*;
+
+/// Prints what a shell has inherited.
+const INHERITED: &str = "busybox grep -E \
+    '^(Umask|Uid|Gid|Groups|Sig(Blk|Ign)|Cap...|NoNewPrivs|Seccomp.*|Speculation.*|Cpus_allowed|Mems_allowed):' \
+    /proc/self/status; \
+    cat /proc/self/cgroup /proc/self/limits /proc/self/oom_score_adj /proc/self/personality; \
+    for ns in /proc/$$/ns/*; do busybox readlink $ns; done; \
+    ls /proc/self/fd; busybox readlink /proc/self/fd/0; busybox pwd; env";
+
+async fn try_exec(node: &Node, id: &str, cmd: &[&str], timeout: i64) -> Result<i32, String> {
+    let cmd = cmd.iter().map(|word| (*word).to_owned()).collect();
+    let request = ExecSyncRequest { container_id: id.to_owned(), cmd, timeout };
+    node.runtime.exec_sync(request).await.map(|response| response.exit_code).map_err(|e| e.message)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_exec_inherits_what_init_has() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let changes: [fn(&mut LinuxContainerSecurityContext); 4] = [
+        |_| (),
+        |security| security.privileged = true,
+        |security| security.run_as_username = "web".into(),
+        |security| {
+            security.no_new_privs = true;
+            security.supplemental_groups = vec![5, 7];
+            let (drop_capabilities, add_capabilities) = (vec!["ALL".into()], vec!["SYSLOG".into()]);
+            security.capabilities =
+                Some(Capability { add_capabilities, drop_capabilities, ..Default::default() });
+        },
+    ];
+    for (i, change) in changes.into_iter().enumerate() {
+        let script = format!("({INHERITED}) > /tmp/new; busybox mv /tmp/new /tmp/first; exec sleep 1000");
+        let mut config = container(&format!("c{i}"), &script);
+        // More than one report holds.
+        config.envs.push(KeyValue { key: "LONG".into(), value: vec![b'x'; 20_000] });
+        let linux = config.linux.as_mut().unwrap();
+        linux.resources = Some(LinuxContainerResources {
+            oom_score_adj: 777,
+            cpuset_cpus: "0".into(),
+            ..Default::default()
+        });
+        change(linux.security_context.as_mut().unwrap());
+        let id = node.create(&sandbox, config).await;
+        node.start(&id).await;
+        let script = format!("({INHERITED}); :");
+        let first_exec = node.exec(&id, &script).await.0;
+        node.until_exec(&id, "ls /tmp", "first\n").await;
+        let of_init = node.exec(&id, "cat /tmp/first").await.0;
+        assert!(of_init.contains("\n777\n") && of_init.contains("\n0\n1\n2\n3\n/dev/null\n"), "{of_init}");
+        assert_eq!(first_exec, of_init, "{i}");
+        assert_eq!(node.exec(&id, &script).await.0, of_init, "{i}");
+    }
+}
+
+/// A process may exit before the shim has read that it exists.
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_execs_get_their_own_results() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
+    node.start(&id).await;
+    let check = async |code: i32| {
+        let timeout = i64::from(code % 2) * 60;
+        if code % 5 == 0 {
+            let error = try_exec(&node, &id, &[&format!("missing{code}")], timeout).await.unwrap_err();
+            assert!(error.contains(&format!("\"missing{code}\": executable file not found")), "{error}");
+        } else {
+            assert_eq!(try_exec(&node, &id, &["sh", "-c", &format!("exit {code}")], timeout).await, Ok(code));
+        }
+    };
+    for _ in 0..2 {
+        futures::future::join_all((0..20).map(check)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_shim_keeps_no_directory_and_nothing_of_an_exited_container() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
+    node.start(&id).await;
+    let shim = std::fs::read_to_string(node.config.state.join("s").join(&sandbox).join("shim.pid")).unwrap();
+    let open_cgroup_files = || -> Vec<std::path::PathBuf> {
+        let descriptors = std::fs::read_dir(format!("/proc/{shim}/fd")).unwrap().flatten();
+        let paths = descriptors.flat_map(|fd| std::fs::read_link(fd.path()));
+        paths.filter(|path| path.starts_with("/sys/fs/cgroup")).collect()
+    };
+    assert!(open_cgroup_files().is_empty());
+    assert_eq!(try_exec(&node, &id, &["true"], 60).await, Ok(0));
+    assert!(open_cgroup_files().iter().all(|path| path.ends_with("tasks")), "{:?}", open_cgroup_files());
+    node.runtime.stop_container(StopContainerRequest { container_id: id, timeout: 0 }).await.unwrap();
+    assert!(open_cgroup_files().is_empty(), "{:?}", open_cgroup_files());
+}
