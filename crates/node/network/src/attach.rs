@@ -4,69 +4,53 @@
 
 use crate::addresses::{Lease, gateway, link_name};
 use crate::rules::Verb;
-use crate::{Error, Network, links, netns, rules, sources, sysctl, udp};
+use crate::veths::{Change, Connection, Removal};
+use crate::{Error, Network, links, rules, sources, udp};
 use async_trait::async_trait;
 use ipnet::IpNet;
 use isopod_cri::{PodNetwork, PodNetworkRequest};
 use isopod_netfilter::nftables::Script;
 use std::fs::File;
 use std::net::IpAddr;
-use std::os::fd::AsRawFd;
 use std::sync::atomic::Ordering;
 
-/// Name of the link inside the pod.
-const POD_LINK: &str = "eth0";
+/// Marks a link as being removed on purpose, until it is dropped.
+struct Detaching<'a> {
+    network: &'a Network,
+    link: &'a str,
+}
+
+impl<'a> Detaching<'a> {
+    fn begin(network: &'a Network, link: &'a str) -> Self {
+        network.detaching.lock().insert(link.to_owned());
+        Self { network, link }
+    }
+}
+
+impl Drop for Detaching<'_> {
+    fn drop(&mut self) {
+        self.network.detaching.lock().remove(self.link);
+    }
+}
 
 impl Network {
     async fn connect(&self, request: &PodNetworkRequest, lease: &Lease, ips: &[IpAddr]) -> Result<(), Error> {
         self.change_sources(sources::pod(Verb::Add, &lease.link, ips.iter().copied())).await?;
-        let bridge = links::index(&self.handle, crate::BRIDGE).await?;
-        let mtu = self.mtu();
-        let path = &request.netns_path;
-        let pod = netns::within(path, || {
-            // Other pods must not reconfigure this one, and it must not reach them by link-local addresses, bypassing
-            // the node and its policies. Set before the link exists, so that it inherits the settings.
-            for (setting, value) in
-                [("all/accept_ra", "0"), ("default/accept_ra", "0"), ("default/addr_gen_mode", "1")]
-            {
-                match sysctl::set(&format!("net/ipv6/conf/{setting}"), value) {
-                    // The kernel has no IPv6: nothing to protect.
-                    Err(e) if e.kind() == std::io::ErrorKind::NotFound => {}
-                    other => other?,
-                }
-            }
-            isopod_netfilter::links::connect()
-        });
-        let pod = pod.await?;
-        links::up(&pod, "lo").await?;
-        let target = File::open(path).map_err(Error::io("open", path))?;
-        let veth = links::Veth {
-            name: &lease.link,
-            peer: POD_LINK,
-            peer_netns: target.as_raw_fd(),
-            peer_mac: links::mac(ips[0]),
-            mtu,
-            bridge,
-        };
-        links::add_veth(&self.handle, veth).await?;
-        // A bridge port needs no link-local address, and each new one makes the node list all its links again. It would
-        // get one when the pod's end comes up.
-        let _ = sysctl::set(&format!("net/ipv6/conf/{}/addr_gen_mode", lease.link), "1");
-        let eth0 = links::up(&pod, POD_LINK).await?;
-        let ranges = self.pod_cidrs();
-        let bridge_mac = links::mac(ranges.first().map_or(ips[0], |range| gateway(*range)));
-        let pod_mac = links::mac(ips[0]);
-        for ip in ips {
+        let (ranges, path) = (self.pod_cidrs(), &request.netns_path);
+        let with_gateway = |ip: &IpAddr| {
             let range = ranges.iter().find(|range| range.contains(ip)).ok_or(Error::PodCidrChanged)?;
-            let via = gateway(*range);
-            links::add_address(&pod, eth0, IpNet::from(*ip)).await?;
-            links::add_route(&pod, links::route(IpNet::from(via), None, Some(eth0)), "to gateway").await?;
-            links::add_neighbour(&pod, eth0, via, &bridge_mac).await?;
-            links::add_neighbour(&self.handle, bridge, *ip, &pod_mac).await?;
-            let everywhere = if via.is_ipv4() { "0.0.0.0/0" } else { "::/0" };
-            let everywhere: IpNet = everywhere.parse().expect("a literal range");
-            links::add_route(&pod, links::route(everywhere, Some(via), Some(eth0)), "default").await?;
-        }
+            Ok((*ip, gateway(*range)))
+        };
+        let connection = Connection {
+            link: lease.link.clone(),
+            netns_path: path.clone(),
+            netns: File::open(path).map_err(|source| Error::Netns { path: path.clone(), source })?,
+            mtu: self.mtu(),
+            pod_mac: links::mac(ips[0]),
+            bridge_mac: links::mac(ranges.first().map_or(ips[0], |range| gateway(*range))),
+            addresses: ips.iter().map(with_gateway).collect::<Result<_, Error>>()?,
+        };
+        self.veths.apply(Change::Connect(connection)).await?;
         self.open_host_ports(lease, ips).await
     }
 
@@ -86,17 +70,16 @@ impl Network {
     }
 
     async fn disconnect(&self, sandbox_id: &str) -> Result<(), Error> {
-        links::remove(&self.handle, &link_name(sandbox_id)).await?;
+        let link = link_name(sandbox_id);
+        let _detaching = Detaching::begin(self, &link);
         let held: Vec<(IpAddr, Lease)> = {
             let addresses = self.addresses();
             let mine = addresses.leases().iter().filter(|(_, lease)| lease.sandbox_id == sandbox_id);
             mine.map(|(ip, lease)| (*ip, lease.clone())).collect()
         };
-        if let Some(bridge) = links::find(&self.handle, crate::BRIDGE).await? {
-            for (ip, _) in &held {
-                links::remove_neighbour(&self.handle, bridge.header.index, *ip).await?;
-            }
-        }
+        let ips = Vec::from_iter(held.iter().map(|(ip, _)| *ip));
+        // Before the lease ends, so that no two links ever answer for one address.
+        self.veths.apply(Change::Remove(Removal { link: link.clone(), ips: ips.clone() })).await?;
         let mut ports = Script::default();
         held.iter().for_each(|(ip, lease)| rules::host_ports(&mut ports, Verb::Delete, *ip, lease));
         // Remove host ports before the lease, or they would lead to the next pod that gets the IP.
@@ -104,12 +87,7 @@ impl Network {
         let unruled =
             if ports.is_empty() || self.ruleless.is_some() { Ok(()) } else { self.apply(ports).await };
         self.addresses().release(sandbox_id)?;
-        self.change_sources(sources::pod(
-            Verb::Delete,
-            &link_name(sandbox_id),
-            held.iter().map(|(ip, _)| *ip),
-        ))
-        .await?;
+        self.change_sources(sources::pod(Verb::Delete, &link, ips)).await?;
         // A detach that is repeated after a failure here no longer finds the lease.
         if unruled.is_err() || self.has_stale_rules.load(Ordering::Relaxed) {
             self.write_rules().await?;

@@ -9,7 +9,8 @@ mod other_nodes;
 pub mod socket;
 pub mod traffic;
 
-use crate::{Error, links, overlay};
+use crate::requests::BlockingSocket;
+use crate::{Error, links, overlay, veths};
 use futures::future::BoxFuture;
 use isopod_netfilter::listing::text_of_ruleset;
 use isopod_netfilter::netlink::Netlink;
@@ -123,15 +124,15 @@ async fn probe_links(handle: &rtnetlink::Handle) -> Result<(), Error> {
     let bridge = links::ensure_bridge(handle, &[], 1500).await?;
     let here = std::fs::File::open("/proc/thread-self/ns/net")
         .map_err(Error::io("open", "/proc/thread-self/ns/net"))?;
-    let veth = links::Veth {
+    let veth = veths::Veth {
         name: "isopod-probe",
         peer: "probe",
         peer_netns: std::os::fd::AsRawFd::as_raw_fd(&here),
-        peer_mac: links::mac([192, 0, 2, 1].into()),
+        peer_mac: &links::mac([192, 0, 2, 1].into()),
         mtu: 1500,
         bridge,
     };
-    links::add_veth(handle, veth).await
+    veths::add(&BlockingSocket::open()?, &veth)
 }
 
 #[cfg(test)]

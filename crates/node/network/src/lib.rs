@@ -16,6 +16,7 @@
 //! a packet. For nodes without nftables, see [`ruleless`]; for hosts with a firewall, see [`firewall`].
 //!
 //! Calls that enter another network namespace run on a dedicated thread ([`netns`]), never on an async runtime worker.
+//! Pods' links are created and removed [in batches](veths).
 
 pub mod addresses;
 mod attach;
@@ -39,6 +40,7 @@ mod peer;
 mod probe;
 pub mod purge;
 mod reached;
+mod requests;
 pub mod routes;
 mod ruleless;
 mod rules;
@@ -46,6 +48,7 @@ mod service_cidrs;
 mod sources;
 mod sysctl;
 mod udp;
+mod veths;
 mod ways;
 pub mod wireguard;
 

@@ -1,24 +1,19 @@
 //! Links, addresses and routes, by netlink.
 
+use crate::requests::Request;
 use crate::ways::Link;
 use crate::{BRIDGE, Error, ROUTE_PROTOCOL, sysctl};
 use futures::TryStreamExt;
 use ipnet::IpNet;
 use isopod_netfilter::links::{self, tolerate};
 use nix::libc;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags};
-use rtnetlink::packet_route::link::{
-    InfoBridge, InfoBridgePort, InfoKind, InfoPortData, InfoPortKind, LinkAttribute, LinkFlags, LinkInfo,
-    LinkMessage,
-};
-use rtnetlink::packet_route::neighbour::{
-    NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState,
-};
+use rtnetlink::packet_route::address::AddressAttribute;
+use rtnetlink::packet_route::link::{InfoBridge, InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::neighbour::NeighbourMessage;
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope};
-use rtnetlink::{Handle, LinkBridge, LinkMessageBuilder, LinkUnspec, RouteMessageBuilder};
+use rtnetlink::{Handle, LinkBridge, LinkUnspec, RouteMessageBuilder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::os::fd::RawFd;
 
 /// The MTU to use if the node has no default route.
 pub(crate) const MTU_DEFAULT: u32 = 1500;
@@ -156,7 +151,7 @@ pub(crate) async fn set_gateways(handle: &Handle, link: u32, gateways: &[IpNet])
         tolerate(result, &[libc::EADDRNOTAVAIL]).map_err(Error::netlink(format!("remove address {old}")))?;
     }
     for gateway in gateways {
-        add_address(handle, link, *gateway).await?;
+        Request::add_address(link, *gateway).send(handle).await?;
     }
     Ok(())
 }
@@ -177,7 +172,7 @@ fn is_link_local(ip: IpAddr) -> bool {
     }
 }
 
-fn family(ip: IpAddr) -> rtnetlink::packet_route::AddressFamily {
+pub(crate) fn family(ip: IpAddr) -> rtnetlink::packet_route::AddressFamily {
     if ip.is_ipv4() {
         rtnetlink::packet_route::AddressFamily::Inet
     } else {
@@ -216,43 +211,6 @@ pub(crate) async fn own_addresses(handle: &Handle) -> Result<BTreeSet<IpAddr>, E
     Ok(out)
 }
 
-/// Adds an address to a link. IPv6 addresses skip duplicate address detection, since this crate allocates them.
-pub(crate) async fn add_address(handle: &Handle, link: u32, net: IpNet) -> Result<(), Error> {
-    let mut request = handle.address().add(link, net.addr(), net.prefix_len()).replace();
-    if net.addr().is_ipv6() {
-        request.message_mut().header.flags |= AddressHeaderFlags::Nodad;
-    }
-    tolerate(request.execute().await, &[libc::EEXIST]).map_err(Error::netlink(format!("add address {net}")))
-}
-
-/// A veth pair to be made: one end in the bridge, the other in a network namespace.
-pub(crate) struct Veth<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) peer: &'a str,
-    pub(crate) peer_netns: RawFd,
-    pub(crate) peer_mac: Vec<u8>,
-    pub(crate) mtu: u32,
-    pub(crate) bridge: u32,
-}
-
-/// Creates a veth pair with the bridge end up; the other end cannot be created up, as it has no peer yet. From the
-/// start, frames for the pod's MAC address go only to its port, and no other port can claim that address.
-pub(crate) async fn add_veth(handle: &Handle, veth: Veth<'_>) -> Result<(), Error> {
-    let peer = LinkMessageBuilder::<LinkUnspec>::new()
-        .name(veth.peer)
-        .mtu(veth.mtu)
-        .address(veth.peer_mac.clone())
-        .setns_by_fd(veth.peer_netns);
-    let message = links::veth(veth.name, peer).mtu(veth.mtu).controller(veth.bridge).build();
-    handle
-        .link()
-        .add(message)
-        .execute()
-        .await
-        .map_err(Error::netlink(format!("create veth pair {}", veth.name)))?;
-    configure_port(handle, veth.name, index(handle, veth.name).await?, &veth.peer_mac).await
-}
-
 /// Makes the host end of a pod's veth pair a port of the bridge again.
 pub(crate) async fn restore_port(
     handle: &Handle,
@@ -263,41 +221,10 @@ pub(crate) async fn restore_port(
 ) -> Result<(), Error> {
     let message = LinkUnspec::new_with_index(link).controller(bridge).up().build();
     handle.link().set(message).execute().await.map_err(Error::netlink(format!("add {name} to {BRIDGE}")))?;
-    configure_port(handle, name, link, pod_mac).await
-}
-
-async fn configure_port(handle: &Handle, name: &str, link: u32, pod_mac: &[u8]) -> Result<(), Error> {
-    // Hairpin mode: with br_netfilter, a packet that a pod sends to itself through a Service is DNATed inside the
-    // bridge and must leave by the port it arrived on.
-    let message = LinkMessageBuilder::<LinkUnspec>::default()
-        .index(link)
-        .set_port_kind(InfoPortKind::Bridge)
-        .set_port_data(InfoPortData::BridgePort(vec![
-            InfoBridgePort::HairpinMode(true),
-            // No MAC learning: a pod that spoofed another's MAC address would receive its traffic.
-            InfoBridgePort::Learning(false),
-        ]))
-        .build();
-    let result = handle.link().set_port(message).execute().await;
-    result.map_err(Error::netlink(format!("configure {name} as a bridge port")))?;
-    let entry = handle.neighbours().add_bridge(link, pod_mac).flags(NeighbourFlags::Controller);
-    let entry = entry.state(NeighbourState::Noarp).replace().execute().await;
-    entry.map_err(Error::netlink(format!("add bridge FDB entry for {name}")))
-}
-
-/// Brings a link up and returns its index.
-pub(crate) async fn up(handle: &Handle, name: &str) -> Result<u32, Error> {
-    let link = index(handle, name).await?;
-    links::set_up(handle, link).await.map_err(Error::netlink(format!("bring up {name}")))?;
-    Ok(link)
-}
-
-/// Adds a permanent neighbour entry, so that neither side needs ARP or NDP: the first packet leaves at once, and no pod
-/// can claim another's IP.
-pub(crate) async fn add_neighbour(handle: &Handle, link: u32, ip: IpAddr, mac: &[u8]) -> Result<(), Error> {
-    let request =
-        handle.neighbours().add(link, ip).link_layer_address(mac).state(NeighbourState::Permanent).replace();
-    request.execute().await.map_err(Error::netlink(format!("add neighbour {ip}")))
+    for request in Request::configure_port(name, link, pod_mac) {
+        request.send(handle).await?;
+    }
+    Ok(())
 }
 
 /// All entries of one neighbour table.
@@ -308,19 +235,6 @@ pub(crate) async fn neighbours(
     let _dumping = DUMP.lock().await;
     let listed = handle.neighbours().get().set_address_family(family).execute();
     listed.try_collect().await.map_err(Error::netlink("list neighbours"))
-}
-
-/// Removes a neighbour entry, if it exists.
-pub(crate) async fn remove_neighbour(handle: &Handle, link: u32, ip: IpAddr) -> Result<(), Error> {
-    let mut message = NeighbourMessage::default();
-    message.header.family = family(ip);
-    message.header.ifindex = link;
-    message.attributes.push(NeighbourAttribute::Destination(match ip {
-        IpAddr::V4(ip) => NeighbourAddress::Inet(ip),
-        IpAddr::V6(ip) => NeighbourAddress::Inet6(ip),
-    }));
-    let result = handle.neighbours().del(message).execute().await;
-    tolerate(result, &[libc::ENOENT, libc::ENODEV]).map_err(Error::netlink(format!("remove neighbour {ip}")))
 }
 
 /// The route protocol number that marks isopod's routes.
@@ -359,8 +273,7 @@ pub(crate) fn route(to: IpNet, via: Option<IpAddr>, link: Option<u32>) -> RouteM
 
 /// Adds a route, replacing one to the same destination.
 pub(crate) async fn add_route(handle: &Handle, message: RouteMessage, what: &str) -> Result<(), Error> {
-    let result = handle.route().add(message).replace().execute().await;
-    tolerate(result, &[libc::EEXIST]).map_err(Error::netlink(format!("add route {what}")))
+    Request::add_route(message, what).send(handle).await
 }
 
 /// Removes a route; it may be gone already.

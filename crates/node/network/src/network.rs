@@ -3,6 +3,7 @@
 use crate::addresses::{Addresses, Lease, gateway};
 use crate::loopback::LoopbackPorts;
 use crate::ruleless::UserspaceFallback;
+use crate::veths::VethQueue;
 use crate::{BRIDGE, Error, TABLE, host_ports, links, optional_file, rules, sources, sysctl, udp};
 use futures::future::BoxFuture;
 use ipnet::IpNet;
@@ -73,6 +74,8 @@ pub struct Network {
     pub(crate) loopback: LoopbackPorts,
     /// Held while rules are written, so that full and incremental updates stay in order.
     rules: tokio::sync::Mutex<OwnTables>,
+    /// The anti-spoofing updates for the next transaction. Bounded by the pods that start or stop at once.
+    queued_sources: parking_lot::Mutex<Script>,
     /// Whether the kernel enforces pods' source addresses (anti-spoofing).
     guards_sources: AtomicBool,
     /// The last rewrite of all rules failed, so the kernel may have rules of pods that are gone.
@@ -81,6 +84,9 @@ pub struct Network {
     pub(crate) bridge: tokio::sync::Mutex<()>,
     /// Shared while a pod is attached or detached, and exclusive while the leases must match the links.
     pub(crate) attaching: tokio::sync::RwLock<()>,
+    pub(crate) veths: VethQueue,
+    /// The links that are being removed while their leases still exist.
+    pub(crate) detaching: parking_lot::Mutex<BTreeSet<String>>,
     /// Notified when a pod's link may have been deleted.
     pub(crate) link_lost: Notify,
     /// The netlink socket for rules and conntrack.
@@ -132,6 +138,9 @@ impl Network {
                 has_stale_rules: AtomicBool::new(false),
                 bridge: tokio::sync::Mutex::default(),
                 attaching: tokio::sync::RwLock::default(),
+                veths: VethQueue::default(),
+                detaching: parking_lot::Mutex::default(),
+                queued_sources: parking_lot::Mutex::default(),
                 link_lost: Notify::new(),
                 netfilter: tokio::sync::Mutex::default(),
                 untracked_logged: AtomicBool::new(false),
@@ -387,18 +396,26 @@ impl Network {
         isopod_netfilter::apply(&mut *self.netfilter.lock().await, script).await
     }
 
-    /// Updates the source addresses that pods may use. Rewrites all rules if the kernel's differ from the expected
-    /// ones.
+    /// Updates the source addresses that pods may use, in one transaction with the updates that have queued up during the
+    /// previous one. Rewrites all rules if the kernel's differ from the expected ones.
     pub(crate) async fn change_sources(&self, script: Script) -> Result<(), Error> {
-        if self.ruleless.is_some() || !self.guards_sources.load(Ordering::Relaxed) {
+        if self.ruleless.is_some() || !self.guards_sources.load(Ordering::Relaxed) || script.is_empty() {
             return Ok(());
         }
+        self.queued_sources.lock().commands.extend(script.commands);
         let mut tables = self.rules.lock().await;
-        if let Err(error) = self.apply(script).await {
+        // They stay in the queue until their outcome is known, since this call may be cancelled.
+        let batch = self.queued_sources.lock().clone();
+        let count = batch.commands.len();
+        let applied = self.apply(batch).await;
+        if let Err(error) = &applied {
             tracing::warn!(%error, "failed to update anti-spoofing rules, rewriting all of them");
-            self.write_rules_locked(&mut tables).await?;
         }
-        Ok(())
+        // Stale rules may lack this update, if it was in an earlier call's batch.
+        let is_current = applied.is_ok() && !self.has_stale_rules.load(Ordering::Relaxed);
+        let result = if is_current { Ok(()) } else { self.write_rules_locked(&mut tables).await };
+        self.queued_sources.lock().commands.drain(..count);
+        result
     }
 
     /// Applies a change of host ports. Rewrites all rules if the kernel's differ from the expected ones; the leases

@@ -6,6 +6,7 @@
 //! VXLAN does not authenticate senders. An nftables table therefore admits only packets from node IPs, which is only as
 //! secure as the underlying network's protection against IP spoofing.
 
+use crate::requests::Request;
 use crate::ways::PeerRoutes;
 use crate::{Error, links, sysctl};
 use ipnet::IpNet;
@@ -68,7 +69,7 @@ pub(crate) async fn ensure(
     let gateways: Vec<IpNet> = end.gateways.iter().copied().map(IpNet::from).collect();
     links::set_gateways(handle, index, &gateways).await?;
     for tunnel in ways.tunnels.values() {
-        links::add_neighbour(handle, index, tunnel.gateway, &tunnel.mac).await?;
+        Request::add_neighbour(index, tunnel.gateway, &tunnel.mac).send(handle).await?;
         let entry = handle.neighbours().add_bridge(index, &tunnel.mac).destination(tunnel.node);
         let entry = entry.flags(NeighbourFlags::Own).replace().execute().await;
         entry.map_err(Error::netlink(format!("add VXLAN entries for node {}", tunnel.node)))?;

@@ -4,7 +4,7 @@
 //! checks packets first as they enter the bridge, with one lookup of link and address regardless of the number of pods.
 //! It also allows only frames sent to the gateway, since frames sent to a neighbour's MAC address would bypass the node
 //! and its policies. Forged MAC addresses attract no traffic, because the bridge has learning disabled (see
-//! [`links::add_veth`](crate::links::add_veth)).
+//! [`Request::configure_port`](crate::requests::Request::configure_port)).
 //!
 //! As a deliberate consequence, a pod that routes for others must masquerade their traffic.
 

@@ -11,7 +11,8 @@ mod list;
 mod plugin;
 mod removal;
 
-use crate::{Error, links, netns};
+use crate::requests::Request;
+use crate::{Error, netns};
 use async_trait::async_trait;
 use isopod_cri::{PodNetwork, PodNetworkRequest};
 use isopod_files::atomic::Options;
@@ -187,7 +188,7 @@ impl Cni {
 
     async fn add(&self, pod: &mut PodAttachment) -> Result<(), Error> {
         let handle = netns::netlink(&pod.netns).await?;
-        links::up(&handle, "lo").await?;
+        Request::up("lo").send(&handle).await?;
         let mut before = None;
         for plugin in &pod.list.plugins {
             before = pod.run(plugin, Command::Add, before.as_ref()).await?.or(before);

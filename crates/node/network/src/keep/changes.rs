@@ -8,13 +8,13 @@ use ipnet::IpNet;
 use nix::libc;
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
-use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 use rtnetlink::packet_route::neighbour::{
     NeighbourAddress, NeighbourAttribute, NeighbourMessage, NeighbourState,
 };
 use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteMessage};
+use rtnetlink::packet_route::{AddressFamily, RouteNetlinkMessage};
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
@@ -101,6 +101,11 @@ fn note(change: &NetlinkPayload<RouteNetlinkMessage>, pod_cidrs: &[IpNet], suspe
                     suspects.ports.insert(name.to_owned());
                     return true;
                 }
+                // A new link becomes a port after its first notification. The bridge also reports a port that is leaving.
+                Some(name) if link.header.interface_family != AddressFamily::Bridge => {
+                    suspects.ports.remove(name);
+                    false
+                }
                 _ => false,
             }
         }
@@ -161,4 +166,23 @@ fn leads_to_bridge(route: &RouteMessage, pod_cidrs: &[IpNet]) -> bool {
         }
     }
     is_relevant
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rtnetlink::LinkUnspec;
+
+    #[test]
+    fn a_link_that_has_become_a_port_is_no_suspect() {
+        let mut suspects = Suspects::default();
+        let mut is_suspect_after = |link: LinkMessage| {
+            note(&NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewLink(link)), &[], &mut suspects);
+            !suspects.ports.is_empty()
+        };
+        let link = || LinkUnspec::new_with_name("isopod012345678").up();
+        assert!(is_suspect_after(link().build()));
+        assert!(is_suspect_after(link().controller(2).interface_family(AddressFamily::Bridge).build()));
+        assert!(!is_suspect_after(link().controller(2).build()));
+    }
 }

@@ -5,6 +5,7 @@
 
 mod changes;
 
+use crate::requests::Request;
 use crate::{BRIDGE, Error, Network, links, sysctl};
 use changes::{Changes, Suspects};
 use futures::future::BoxFuture;
@@ -73,12 +74,14 @@ impl Network {
         })
     }
 
-    /// The pods' addresses, by the name of their link.
+    /// The pods' addresses, by the name of their link, without the pods that are being detached.
     fn ports(&self) -> BTreeMap<String, Vec<IpAddr>> {
         let mut ports: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
         for (ip, lease) in self.addresses().leases() {
             ports.entry(lease.link.clone()).or_default().push(*ip);
         }
+        let detaching = self.detaching.lock();
+        ports.retain(|link, _| !detaching.contains(link));
         ports
     }
 
@@ -140,7 +143,7 @@ impl Network {
 
     async fn add_neighbours(&self, bridge: u32, ips: &[IpAddr]) -> Result<(), Error> {
         for ip in ips {
-            links::add_neighbour(&self.handle, bridge, *ip, &self.mac_of(ips)).await?;
+            Request::add_neighbour(bridge, *ip, &self.mac_of(ips)).send(&self.handle).await?;
         }
         Ok(())
     }

@@ -20,11 +20,13 @@ use isopod_api::view::core::Node;
 use isopod_client::{Event, Watch};
 use isopod_netfilter::monitor::{Monitor, Scope};
 use kube::Client;
+use netlink_sys::AsyncSocket as _;
 use rtnetlink::MulticastGroup;
 use rtnetlink::packet_core::NetlinkPayload;
 use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::LinkAttribute;
 use rtnetlink::packet_route::route::RouteAttribute;
+use socket2::{SockFilter, SockRef};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use syncer::RouteSyncer;
@@ -51,8 +53,10 @@ pub fn run(
         // A link that goes down takes its routes with it, and one that comes may be shared with other nodes.
         use MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route, Link};
         let groups = [Link, Ipv4Ifaddr, Ipv6Ifaddr, Ipv4Route, Ipv6Route];
-        let (connection, _subscription, mut changes) =
+        let (mut connection, _subscription, mut changes) =
             rtnetlink::new_multicast_connection(&groups).map_err(Error::io("open", "netlink socket"))?;
+        // Without the filter, the same notifications are dropped after they were decoded.
+        let _ = SockRef::from(connection.socket_mut().socket_ref()).attach_filter(&without_own_links());
         tokio::spawn(connection);
         // Requests have a socket of their own: when notifications overflow a socket, its replies are dropped too, and a
         // request would wait forever.
@@ -119,6 +123,31 @@ async fn changed(wireguard: &mut Option<Wireguard>) {
     }
 }
 
+/// Classic BPF that drops the notifications about links named `isopod*`, of which each pod causes a dozen. It loads numbers
+/// as big-endian.
+fn without_own_links() -> [SockFilter; 11] {
+    use nix::libc::{BPF_ABS, BPF_H, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W};
+    use nix::libc::{IFLA_IFNAME, RTM_DELLINK, RTM_NEWLINK};
+    // The offsets of the message's type, and of the type and the value of a link's first attribute, which is its name.
+    let (kind, attribute, name) = (4, 34, 36);
+    let load = |size: u32, offset| SockFilter::new((BPF_LD | size | BPF_ABS) as u16, 0, 0, offset);
+    let equals = |value, yes, no| SockFilter::new((BPF_JMP | BPF_JEQ) as u16, yes, no, value);
+    let keep = |bytes| SockFilter::new(BPF_RET as u16, 0, 0, bytes);
+    [
+        load(BPF_H, kind),
+        equals(RTM_NEWLINK.to_be().into(), 1, 0),
+        equals(RTM_DELLINK.to_be().into(), 0, 7),
+        load(BPF_H, attribute),
+        equals(IFLA_IFNAME.to_be().into(), 0, 5),
+        load(BPF_W, name),
+        equals(u32::from_be_bytes(*b"isop"), 0, 3),
+        load(BPF_H, name + 4),
+        equals(u16::from_be_bytes(*b"od").into(), 0, 1),
+        keep(0),
+        keep(u32::MAX),
+    ]
+}
+
 /// Whether a change may affect the routes to nodes. Pod links and their routes change all the time and do not.
 fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
     let NetlinkPayload::InnerMessage(change) = change else {
@@ -137,5 +166,36 @@ fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
                 && route.attributes.iter().any(|attribute| matches!(attribute, RouteAttribute::Gateway(_)))
         }
         _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use isopod_testkit::netns::{isolated, run};
+    use nix::libc::{MSG_DONTWAIT, RTNLGRP_IPV4_IFADDR, RTNLGRP_LINK};
+
+    #[test]
+    fn the_kernel_drops_only_notifications_about_own_links() {
+        isolated(|| {
+            let mut socket = netlink_sys::Socket::new(netlink_sys::protocols::NETLINK_ROUTE).unwrap();
+            socket.bind_auto().unwrap();
+            SockRef::from(&socket).attach_filter(&without_own_links()).unwrap();
+            [RTNLGRP_LINK, RTNLGRP_IPV4_IFADDR]
+                .into_iter()
+                .for_each(|group| socket.add_membership(group).unwrap());
+            for (change, is_reported) in [
+                ("ip link add isopod0 type bridge", false),
+                ("ip link delete isopod0", false),
+                ("ip link add isopx type bridge", true),
+                ("ip address add 192.0.2.1/24 dev isopx", true),
+                ("ip link delete isopx", true),
+            ] {
+                run(change);
+                let received =
+                    std::iter::from_fn(|| socket.recv(&mut Vec::with_capacity(64), MSG_DONTWAIT).ok());
+                assert_eq!(received.count() > 0, is_reported, "{change}");
+            }
+        });
     }
 }

@@ -1,5 +1,6 @@
 //! The pod network with real links and packets, each test in namespaces of its own. Needs root.
 
+mod burst;
 mod host_ports;
 mod keep;
 
