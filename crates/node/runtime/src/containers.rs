@@ -20,6 +20,7 @@ use crate::error::{Context, Error};
 use crate::handlers::is_gvisor;
 use crate::image_mounts;
 use crate::images::{ImageConfig, ImageRecord, ImageStore, User, remove_tree, resolve_user};
+use crate::index::Key;
 use crate::names;
 use crate::record::{ContainerRecord, save, save_container};
 use crate::runtime::{Container, Inner, Sandbox, cgroup_mount_points, new_id};
@@ -61,11 +62,7 @@ impl Inner {
         image_mounts::resolve(&self.images, &mut config)?;
         let id = new_id();
         let _reservation = self.container_names.reserve("container", name, &id, |name| {
-            let all = self.containers.read();
-            let name_of =
-                |other: &Container| names::of_container(&other.config.read(), &other.sandbox.config);
-            let owner = all.values().find(|other| name_of(other).as_deref() == Some(name));
-            owner.map(|other| other.id.clone())
+            self.containers.read().with(&Key::Name(name.to_owned())).first().map(|other| other.id.clone())
         })?;
         let dir = self.config.root.join("containers").join(&id);
         let bundle = self.bundle_path(&id);

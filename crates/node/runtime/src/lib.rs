@@ -20,6 +20,7 @@ mod handlers;
 mod image_mounts;
 mod image_service;
 pub mod images;
+mod index;
 mod launcher;
 mod layer_format;
 mod metrics;

@@ -11,7 +11,7 @@
 use std::path::{Path, PathBuf};
 
 use isopod_cri::v1::ContainerConfig;
-use isopod_files::atomic::Options;
+use isopod_files::atomic::{self, Options};
 use isopod_files::checksummed::{json, protobuf};
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
@@ -133,11 +133,27 @@ struct Versioned<T> {
     record: T,
 }
 
-/// Writes a record.
+/// Writes a record, unless it is unchanged.
 pub(crate) fn save<T: Serialize>(dir: &Path, record: &T) -> Result<(), Error> {
+    save_with(dir, record, |path, bytes| atomic::write(path, bytes, Options::VOLATILE))
+}
+
+/// The same for a sandbox or container that is so new that a power failure would lose its configuration anyway.
+pub(crate) fn save_new<T: Serialize>(dir: &Path, record: &T) -> Result<(), Error> {
+    save_with(dir, record, atomic::write_lazily)
+}
+
+fn save_with<T: Serialize>(
+    dir: &Path,
+    record: &T,
+    write: fn(&Path, &[u8]) -> std::io::Result<()>,
+) -> Result<(), Error> {
     let bytes = json::to_vec(&Versioned { version: VERSION, record }).map_err(Error::invalid)?;
     let path = dir.join("record.json");
-    isopod_files::atomic::write(&path, bytes, Options::VOLATILE).what(|| format!("write {}", path.display()))
+    if atomic::holds(&path, &bytes) {
+        return Ok(());
+    }
+    write(&path, &bytes).what(|| format!("write {}", path.display()))
 }
 
 /// Makes a record and its configuration survive a power failure, unless they have been removed.
@@ -316,5 +332,18 @@ mod tests {
         std::fs::remove_dir_all(&bundle).unwrap();
         let (_, left) = load_container(&dir, &bundle).unwrap();
         assert_eq!((left.working_dir.as_str(), left.envs.len()), ("/work", 0));
+    }
+
+    #[test]
+    fn only_a_changed_record_is_written() {
+        use std::os::unix::fs::MetadataExt as _;
+        let dir = tempfile::tempdir().unwrap();
+        let saved = |pid| {
+            save(dir.path(), &ContainerRecord { pid, ..ContainerRecord::default() }).unwrap();
+            // It stays open, so that its inode is not used again.
+            std::fs::File::open(dir.path().join(FILES[0])).unwrap()
+        };
+        let [first, same, other] = [1, 1, 2].map(saved).map(|file| file.metadata().unwrap().ino());
+        assert!(first == same && same != other);
     }
 }

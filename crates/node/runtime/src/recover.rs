@@ -56,7 +56,7 @@ impl Inner {
         for dir in directories(&self.config.root.join("sandboxes"))? {
             match self.load_sandbox(&dir) {
                 Ok(sandbox) if is_failed_start(&sandbox.record.lock()) => failed_starts.push(sandbox),
-                Ok(sandbox) => drop(self.sandboxes.write().insert(sandbox.id.clone(), sandbox)),
+                Ok(sandbox) => self.sandboxes.write().insert(sandbox.id.clone(), sandbox),
                 Err(e) => {
                     tracing::warn!("removing sandbox with unreadable record: {e}");
                     remove_tree(&dir)?;
@@ -65,7 +65,7 @@ impl Inner {
         }
         for dir in directories(&self.config.root.join("containers"))? {
             match self.load_container(&dir) {
-                Ok(container) => drop(self.containers.write().insert(container.id.clone(), container)),
+                Ok(container) => self.containers.write().insert(container.id.clone(), container),
                 Err(e) => {
                     tracing::warn!("removing container with unusable record: {e}");
                     unmount_all(&dir)?;

@@ -19,9 +19,10 @@ use crate::error::{Context, Error};
 use crate::filter_cache::FilterCache;
 use crate::handlers::Handlers;
 use crate::images::{ImageStore, NodeImages, Registries, SharedStores};
+use crate::index::{Index, Key};
 use crate::launcher::Launcher;
 use crate::names::PendingNames;
-use crate::record::{ContainerRecord, SandboxRecord, bundles, make_bundles, save};
+use crate::record::{ContainerRecord, SandboxRecord, bundles, make_bundles, save, save_new};
 use crate::selinux;
 use crate::snapshotter::Snapshotter;
 use crate::spec::Node;
@@ -31,6 +32,9 @@ use crate::usage::CpuSample;
 
 /// How many events a subscriber may lag. One that lags further must relist, as it does at startup.
 const EVENTS_MAX: usize = 4096;
+
+/// A container that starts this soon after its creation has no record on the disk yet, as a rule.
+const NEW_CONTAINER_NANOS: i64 = 5_000_000_000;
 
 /// Runtime configuration.
 #[derive(Clone)]
@@ -90,8 +94,8 @@ pub(crate) struct Inner {
     pub(crate) node: Node,
     pub(crate) filters: FilterCache,
     pub(crate) launcher: Launcher,
-    pub(crate) sandboxes: RwLock<HashMap<String, Arc<Sandbox>>>,
-    pub(crate) containers: RwLock<HashMap<String, Arc<Container>>>,
+    pub(crate) sandboxes: RwLock<Index<Sandbox>>,
+    pub(crate) containers: RwLock<Index<Container>>,
     pub(crate) starting: StartingSandboxes,
     pub(crate) sandbox_names: PendingNames,
     pub(crate) container_names: PendingNames,
@@ -249,7 +253,7 @@ impl Inner {
 
     /// Containers of a sandbox.
     pub(crate) fn containers_of(&self, sandbox: &str) -> Vec<Arc<Container>> {
-        self.containers.read().values().filter(|container| container.sandbox.id == sandbox).cloned().collect()
+        self.containers.read().with(&Key::Sandbox(sandbox.to_owned())).to_vec()
     }
 
     /// An SELinux level that no other pod has; empty if labelling is off.
@@ -309,6 +313,13 @@ impl Sandbox {
         change(&mut record);
         save(&self.dir, &*record)
     }
+
+    /// The same while the sandbox starts.
+    pub(crate) fn update_new(&self, change: impl FnOnce(&mut SandboxRecord)) -> Result<(), Error> {
+        let mut record = self.record.lock();
+        change(&mut record);
+        save_new(&self.dir, &*record)
+    }
 }
 
 impl Container {
@@ -325,7 +336,8 @@ impl Container {
     pub(crate) fn update(&self, change: impl FnOnce(&mut ContainerRecord)) {
         let mut record = self.record.lock();
         change(&mut record);
-        if let Err(e) = save(&self.dir, &*record) {
+        let is_new = record.finished_at == 0 && record.started_at - record.created_at < NEW_CONTAINER_NANOS;
+        if let Err(e) = if is_new { save_new(&self.dir, &*record) } else { save(&self.dir, &*record) } {
             tracing::warn!(container = self.id, "failed to save container record: {e}");
         }
     }

@@ -12,6 +12,7 @@ use crate::client::{ShimClient, blocking};
 use crate::clock::now;
 use crate::error::{Context, Error};
 use crate::images::Usage;
+use crate::index::Key;
 use crate::names;
 use crate::record::{SandboxRecord, save, save_config};
 use crate::runtime::{Inner, Sandbox, new_id};
@@ -59,9 +60,7 @@ impl Inner {
         let id = new_id();
         let _starting = self.starting.begin(&id).await;
         let _reservation = self.sandbox_names.reserve("sandbox", name, &id, |name| {
-            let all = self.sandboxes.read();
-            let owner = all.values().find(|other| names::of_sandbox(&other.config).as_deref() == Some(name));
-            owner.map(|other| other.id.clone())
+            self.sandboxes.read().with(&Key::Name(name.to_owned())).first().map(|other| other.id.clone())
         })?;
         let (dir, run_dir) =
             (self.config.root.join("sandboxes").join(&id), self.config.state.join("s").join(&id));
@@ -170,7 +169,7 @@ impl Inner {
         let ready = self.launcher.launch(&self.config, setup).await?;
         let mut ips = Vec::new();
         if let Some(netns) = &setup.netns {
-            sandbox.update(|record| record.detached = false)?;
+            sandbox.update_new(|record| record.detached = false)?;
             let request = network_request(sandbox, netns);
             ips = self.config.network.attach(request).await.map_err(|e| {
                 Error::Shim(format!("failed to set up the network of sandbox {}: {e}", sandbox.id))
@@ -180,7 +179,7 @@ impl Inner {
                     .await?;
             }
         }
-        sandbox.update(|record| {
+        sandbox.update_new(|record| {
             record.ips = ips.iter().map(ToString::to_string).collect();
             record.shim_pid = ready.pid;
             record.pause_pid = ready.pause_pid;
@@ -247,18 +246,12 @@ impl Inner {
             let record = sandbox.record.lock();
             (record.netns.clone(), record.detached)
         };
-        // Must work on a full disk, which evicting this pod may free. With an old record, a restart repeats the steps.
-        let update = |change: fn(&mut SandboxRecord)| {
-            if let Err(e) = sandbox.update(change) {
-                tracing::warn!(sandbox = sandbox.id, "failed to save sandbox record: {e}");
-            }
-        };
         if let Some(netns) = netns.as_ref().filter(|_| !detached) {
             let request = network_request(sandbox, netns);
             self.config.network.detach(request).await.map_err(|e| {
                 Error::Shim(format!("failed to tear down the network of sandbox {}: {e}", sandbox.id))
             })?;
-            update(|record| record.detached = true);
+            sandbox.record.lock().detached = true;
         }
         stop_shim(&self.config.root, &sandbox.run_dir).await;
         if let Some(netns) = netns {
@@ -268,8 +261,11 @@ impl Inner {
         unmount(&sandbox.userns())?;
         let run_dir = sandbox.run_dir.clone();
         blocking(move || crate::images::remove_tree(&run_dir)).await?;
-        if sandbox.dir.exists() {
-            update(|record| record.ready = false);
+        // Must work on a full disk, which evicting this pod may free. With an old record, a restart repeats the steps.
+        if sandbox.dir.exists()
+            && let Err(e) = sandbox.update(|record| record.ready = false)
+        {
+            tracing::warn!(sandbox = sandbox.id, "failed to save sandbox record: {e}");
         }
         Ok(())
     }

@@ -45,7 +45,8 @@ impl Inner {
         let mut found: Vec<_> = self
             .containers
             .read()
-            .values()
+            .candidates(labels)
+            .into_iter()
             .filter(|c| c.id.starts_with(id) && c.sandbox.id.starts_with(sandbox))
             .filter(|c| has_labels(&c.config.read().labels, labels))
             .cloned()
@@ -62,7 +63,8 @@ impl Inner {
         let mut found: Vec<_> = self
             .sandboxes
             .read()
-            .values()
+            .candidates(labels)
+            .into_iter()
             .filter(|s| s.id.starts_with(id) && has_labels(&s.config.labels, labels))
             .cloned()
             .collect();

@@ -14,6 +14,8 @@ use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+
 pub use reserve::{remove_reserved, write_reserved};
 
 /// How a file is written.
@@ -60,8 +62,29 @@ pub fn write(path: &Path, content: impl AsRef<[u8]>, options: Options) -> io::Re
     }
 }
 
+/// Like [`write()`] with [`Options::VOLATILE`], for a short-lived file whose writers exclude each other.
+///
+/// ext4 and Btrfs start to write a file out when it is renamed over another, but not when the two are exchanged. After a
+/// power failure the file may therefore be empty even if its previous content was on the disk.
+///
+/// # Errors
+/// As for [`write()`].
+pub fn write_lazily(path: &Path, content: &[u8]) -> io::Result<()> {
+    let temporary = temporary_path(path);
+    let mut file = create_locked(&temporary, Options::VOLATILE.mode)?;
+    let replaced = file.write_all(content).and_then(|()| {
+        // The file may not exist, and NFS cannot exchange.
+        renameat_with(CWD, &temporary, CWD, path, RenameFlags::EXCHANGE)
+            .or_else(|_| fs::rename(&temporary, path))
+    });
+    // The old content, or the incomplete new one.
+    let _ = fs::remove_file(&temporary);
+    let _ = file.unlock();
+    replaced
+}
+
 /// Whether `path` is a regular file with this content.
-fn holds(path: &Path, content: &[u8]) -> bool {
+pub fn holds(path: &Path, content: &[u8]) -> bool {
     let is_candidate =
         fs::symlink_metadata(path).is_ok_and(|file| file.is_file() && file.len() == content.len() as u64);
     is_candidate && fs::read(path).is_ok_and(|found| found == content)
@@ -201,5 +224,17 @@ mod tests {
             }
         });
         assert_eq!(names(dir.path()), ["state"]);
+    }
+
+    #[test]
+    fn a_lazy_write_creates_or_replaces_a_file_and_leaves_no_other() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("state");
+        fs::write(temporary_path(&path), "a leftover").unwrap();
+        for content in ["first", "2nd"] {
+            write_lazily(&path, content.as_bytes()).unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), content);
+            assert_eq!(names(dir.path()), ["state"]);
+        }
     }
 }
