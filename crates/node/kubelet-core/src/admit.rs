@@ -206,13 +206,16 @@ pub fn shortfalls<'a>(pod: &Pod, node: &Node, others: impl Iterator<Item = &'a P
     }
     let mut used = Amounts::new();
     let mut count = 0;
+    let mut wanted: Vec<(String, i64)> = resources::pod_requests(pod).into_iter().collect();
     for p in others {
         count += 1;
-        for (k, v) in resources::pod_requests(p) {
-            *used.entry(k).or_default() += v;
+        // For a pod without requests, only the number of the others matters.
+        if !wanted.is_empty() {
+            for (k, v) in resources::pod_requests(p) {
+                *used.entry(k).or_default() += v;
+            }
         }
     }
-    let mut wanted: Vec<(String, i64)> = resources::pod_requests(pod).into_iter().collect();
     // These are backed by a ResourceClaim, so device plugin capacity does not apply.
     let claimed = extended_claim(pod).unwrap_or_default().request_mappings();
     wanted.retain(|(name, _)| !claimed.iter().any(|mapping| mapping.resource_name() == name));

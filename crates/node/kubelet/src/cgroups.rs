@@ -20,6 +20,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use isopod_api::view::core::Pod;
@@ -72,6 +73,7 @@ pub(crate) struct Cgroups {
     systemd: Option<Arc<Systemd>>,
     /// The settings that take effect on this node.
     memory_qos: MemoryQos,
+    is_weighed: Arc<AtomicBool>,
 }
 
 impl Cgroups {
@@ -85,6 +87,7 @@ impl Cgroups {
             outer_quota_us: i64::MAX,
             systemd: None,
             memory_qos: MemoryQos::default(),
+            is_weighed: Arc::default(),
         }
     }
 
@@ -279,6 +282,14 @@ impl Cgroups {
         Ok(())
     }
 
+    /// Whether [`Self::weigh`], which reads all pods, must run when this pod comes or goes. That holds for the first pod in any
+    /// case, since an earlier process may have left other values.
+    pub(crate) fn needs_weighing(&self, pod: &Pod) -> bool {
+        !self.is_weighed.swap(true, Ordering::Relaxed)
+            || QosClass::of(pod) != QosClass::BestEffort
+            || !resources::pod_requests(pod).is_empty()
+    }
+
     /// Sets the CPU weight and the memory protection of the QoS classes' cgroups from their pods' requests.
     pub(crate) fn weigh(&self, pods: &[Arc<Pod>]) {
         self.protect_classes(pods);
@@ -333,5 +344,20 @@ mod tests {
         assert_eq!(v1.bandwidth(cgroup::quota_us(2000)), Some((50_000, 50_000)));
         assert_eq!(v1.bandwidth(cgroup::quota_us(0)), None);
         assert_eq!(v2.bandwidth(cgroup::quota_us(2000)), Some((100_000, 50_000)));
+    }
+
+    #[test]
+    fn classes_are_weighed_for_the_first_pod_and_for_pods_with_requests() {
+        let pod =
+            |spec: &str| isopod_api::yaml::from_slice::<Pod>(format!("spec: {spec}").as_bytes()).unwrap();
+        let groups = Cgroups::new(Layout::Unavailable, "");
+        for (spec, wanted) in [
+            ("{containers: [{name: a}]}", true),
+            ("{containers: [{name: a}]}", false),
+            ("{containers: [{name: a, resources: {requests: {cpu: 1m}}}]}", true),
+            ("{containers: [{name: a}], overhead: {memory: 1Mi}}", true),
+        ] {
+            assert_eq!(groups.needs_weighing(&pod(spec)), wanted, "{spec}");
+        }
     }
 }

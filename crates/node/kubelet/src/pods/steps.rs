@@ -398,6 +398,9 @@ pub(crate) async fn release(kubelet: Arc<Kubelet>, pod: Arc<Pod>) -> StepResult 
         tokio::time::sleep(RETRY).await;
         return StepResult::Released(Err(error.into()));
     }
+    if kubelet.cgroups.needs_weighing(&pod) {
+        kubelet.cgroups.weigh(&kubelet.pods.active(&uid));
+    }
     for n in 1.. {
         match kubelet.cgroups.remove(&pod) {
             Ok(()) => break,

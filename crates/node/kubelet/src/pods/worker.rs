@@ -564,7 +564,6 @@ impl Worker {
                 }
             });
         }
-        self.kubelet.cgroups.weigh(&self.kubelet.pods.active(uid));
         tracing::debug!(pod = name_of(&self.pod), "pod removed");
     }
 }

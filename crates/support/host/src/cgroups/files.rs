@@ -46,6 +46,13 @@ pub fn enable(dir: &Path, controllers: &[impl Display]) -> io::Result<()> {
     fs::write(dir.join(SUBTREE_CONTROL), changes.join(" "))
 }
 
+/// The controllers that a cgroup v2 has but has not enabled for its children.
+pub fn disabled_controllers(dir: &Path) -> Result<Vec<String>, Error> {
+    let (mut names, enabled) = (controllers(dir)?, read(&dir.join(SUBTREE_CONTROL))?);
+    names.retain(|name| enabled.split_whitespace().all(|other| other != name));
+    Ok(names)
+}
+
 /// Whether this process may [`enable`] controllers.
 pub fn may_enable(dir: &Path) -> bool {
     nix::unistd::access(&dir.join(SUBTREE_CONTROL), nix::unistd::AccessFlags::W_OK).is_ok()
@@ -81,6 +88,10 @@ pub fn children(dir: &Path) -> io::Result<Vec<PathBuf>> {
 ///
 /// `isopod-dir-tree` cannot do this, because the files of a cgroup cannot be unlinked.
 pub fn remove_tree(dir: &Path) -> Result<(), Error> {
+    // Most have no children, and a listing has dozens of files.
+    if fs::remove_dir(dir).is_ok() {
+        return Ok(());
+    }
     let removed = match children(dir) {
         Ok(children) => {
             children.iter().try_for_each(|child| remove_tree(child))?;

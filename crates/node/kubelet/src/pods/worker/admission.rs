@@ -42,7 +42,9 @@ impl Worker {
                 let limit = Duration::from_secs(grace.unsigned_abs()).saturating_add(WAIT);
                 // Released, so that their devices and exclusive CPUs are free too.
                 kubelet.pods.wait_released(&victims, limit).await;
-                kubelet.cgroups.weigh(&kubelet.pods.active(""));
+                if kubelet.cgroups.needs_weighing(&self.pod) {
+                    kubelet.cgroups.weigh(&kubelet.pods.active(""));
+                }
             }
             Err(Refusal { reason, message }) => {
                 kubelet.event(&self.pod, None, true, &reason, message.clone());
