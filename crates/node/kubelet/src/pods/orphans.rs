@@ -136,7 +136,9 @@ pub(super) async fn remove_files(
     logs: Vec<String>,
 ) -> Result<(), volumes::Error> {
     let (kept, owner) = (cx.kept_logs.clone(), uid.to_owned());
+    let turn = cx.kept_logs.turn.lock().await;
     tokio::task::spawn_blocking(move || kept.keep(&owner, pod.as_deref())).await?;
+    drop(turn);
     cx.retired_logs.add(logs);
     let dir = cx.config.pod_dir(uid);
     blocking::run(move || volumes::remove_pod_dir(&dir)).await?;

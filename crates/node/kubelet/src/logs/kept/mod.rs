@@ -3,6 +3,7 @@
 //! The files are hard links, or copies if `/var/log` is on another file system. All state is on disk. A pod's record is
 //! written when its sandbox is created, so that it is known even if the pod is deleted while the kubelet is down.
 
+mod identity;
 pub(crate) mod record;
 mod retention;
 pub(crate) mod runs;
@@ -26,6 +27,7 @@ use tokio::sync::Notify;
 use super::layout::{PodLogs, PodName};
 use crate::config::Config;
 use crate::node::facts;
+use identity::Identities;
 use record::Record;
 use retention::{Entry, Limits};
 use runs::attempt;
@@ -66,11 +68,21 @@ pub(crate) struct KeptLogs {
     /// Held while files change, since a directory has no record until it is complete.
     changing: Mutex<()>,
     added: Notify,
+    identities: Identities,
+    /// Pods that are deleted together wait here, and not each on a thread for `changing`.
+    pub(crate) turn: tokio::sync::Mutex<()>,
 }
 
 impl KeptLogs {
     pub(crate) fn new(config: Arc<Config>, clock: Arc<dyn Clock>) -> Self {
-        Self { config, clock, changing: Mutex::default(), added: Notify::new() }
+        Self {
+            config,
+            clock,
+            changing: Mutex::default(),
+            added: Notify::new(),
+            identities: Identities::default(),
+            turn: tokio::sync::Mutex::default(),
+        }
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
@@ -84,8 +96,10 @@ impl KeptLogs {
             return;
         }
         let (client, mut record) = (client.clone(), Record::of(pod, None, self.clock.now()));
+        let shared = self.identities.of(pod);
         isopod_files::blocking::spawn(async move {
-            let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, identity(&client, &record));
+            let lookup = shared.get_or_fetch(identity::fetch(&client, &record));
+            let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, lookup);
             if let Ok(Some(identity)) = lookup.await {
                 record.namespace_uid = Some(identity.namespace_uid);
                 record.add_owners(identity.job_owner);
@@ -193,24 +207,6 @@ pub(crate) async fn run(kept: Arc<KeptLogs>) {
         }
         tokio::time::sleep(BATCH).await;
     }
-}
-
-/// What a node may not read by itself.
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Identity {
-    pod_uid: String,
-    namespace_uid: String,
-    /// The controller of the pod's Job.
-    job_owner: Option<record::Owner>,
-}
-
-/// isopod's API server has a route for it that needs only the right to get the pod.
-async fn identity(client: &kube::Client, record: &Record) -> Option<Identity> {
-    let path = format!("/isopod/namespaces/{}/pods/{}/identity", record.namespace, record.pod);
-    let text = client.request_text(http::Request::get(path).body(Vec::new()).ok()?).await.ok()?;
-    let identity: Identity = serde_json::from_str(&text).ok()?;
-    (identity.pod_uid == record.uid).then_some(identity)
 }
 
 /// The containers that have logs in a pod's log directory, by name. Symlinks are skipped.
