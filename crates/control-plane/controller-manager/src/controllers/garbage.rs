@@ -271,18 +271,18 @@ impl Collector {
         if self.graph.lock().blocking(uid).is_empty() {
             self.barrier.current().await;
         }
-        let blocking = self.graph.lock().blocking(uid);
+        let mut blocking = self.graph.lock().blocking(uid);
         if blocking.is_empty() {
             return match unblock(latest) {
                 Some(action) => self.run(action).await,
                 None => Ok(()),
             };
         }
-        for dependent in blocking {
-            if !self.graph.lock().deletes_dependents(&dependent) {
-                self.delete.add(dependent);
-            }
-        }
+        // This runs whenever a dependent is gone, so those that are already being deleted are not queued again.
+        let graph = self.graph.lock();
+        blocking.retain(|dependent| graph.needs_look(dependent) && !graph.deletes_dependents(dependent));
+        drop(graph);
+        blocking.into_iter().for_each(|dependent| self.delete.add(dependent));
         Ok(())
     }
 

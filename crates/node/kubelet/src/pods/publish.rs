@@ -54,7 +54,7 @@ pub(crate) async fn run(
     shared: Arc<PodShared>,
     mut reports: watch::Receiver<Option<Report>>,
 ) {
-    let mut writer = Writer { client, pods, shared, stored: StoredStatus::default() };
+    let mut writer = Writer { client, pods, shared, stored: StoredStatus::default(), deleted_after: None };
     while reports.changed().await.is_ok() {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
@@ -80,6 +80,8 @@ struct Writer {
     pods: Arc<Pods>,
     shared: Arc<PodShared>,
     stored: StoredStatus,
+    /// The newest resource version that the watch had delivered when the final deletion was accepted.
+    deleted_after: Option<u64>,
 }
 
 impl Writer {
@@ -117,7 +119,9 @@ impl Writer {
             self.shared.view.write().is_end_reported = is_end_reported;
             self.pods.touch();
         }
-        if report.finished {
+        // The watch's echo of a status patch causes another report. Only a restored store can bring the pod back.
+        let is_deleted = self.deleted_after.is_some_and(|version| self.stored.watched >= version);
+        if report.finished && !is_deleted {
             let params = DeleteParams {
                 grace_period_seconds: Some(0),
                 preconditions: Some(Preconditions { uid: Some(uid), resource_version: None }),
@@ -125,7 +129,7 @@ impl Writer {
             };
             match api.delete(&name, &params).await {
                 Err(error) if !gone(&error) => return Err(error),
-                _ => {}
+                _ => self.deleted_after = Some(self.stored.watched),
             }
         }
         Ok(())
@@ -273,5 +277,33 @@ mod tests {
         let claimed = status(json!({"resourceClaimStatuses": [{"name": "gpu", "resourceClaimName": "c"}]}));
         assert!(difference(&claimed, &PodStatus::default()).is_empty());
         assert!(difference(&PodStatus::default(), &claimed).is_empty());
+    }
+
+    #[tokio::test]
+    async fn a_finished_pod_is_deleted_again_only_after_a_restore() {
+        use std::sync::atomic::{AtomicU32, Ordering};
+        let requests = Arc::new(AtomicU32::new(0));
+        let counted = requests.clone();
+        let service = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            counted.fetch_add(1, Ordering::Relaxed);
+            let body = br#"{"kind": "Status", "status": "Failure", "reason": "NotFound", "code": 404}"#;
+            std::future::ready(
+                http::Response::builder().status(404).body(kube::client::Body::from(body.to_vec())),
+            )
+        });
+        let shared = Arc::new(PodShared::new(Arc::default(), false));
+        let mut writer = Writer {
+            client: kube::Client::new(service, "default"),
+            pods: Arc::new(Pods::new()),
+            shared: shared.clone(),
+            stored: StoredStatus::default(),
+            deleted_after: None,
+        };
+        for (version, wanted) in [("5", 1), ("6", 1), ("3", 2)] {
+            let metadata = json!({"namespace": "n", "name": "p", "uid": "1", "resourceVersion": version});
+            shared.change(|desired| desired.pod = Arc::new(Pod::from_json(json!({"metadata": metadata}))));
+            writer.write(&Report { finished: true, ..Report::default() }).await.unwrap();
+            assert_eq!(requests.load(Ordering::Relaxed), wanted, "{version}");
+        }
     }
 }

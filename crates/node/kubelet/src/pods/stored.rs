@@ -15,7 +15,7 @@ pub(super) struct StoredStatus {
     pub(super) ineffective: Map,
     version: u64,
     /// The resource version that the watch delivered last.
-    watched: u64,
+    pub(super) watched: u64,
 }
 
 impl StoredStatus {
