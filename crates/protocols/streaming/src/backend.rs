@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
 use crate::Error;
@@ -51,7 +51,7 @@ pub struct TerminalSize {
 }
 
 /// Input from a client.
-pub type Input = Box<dyn AsyncRead + Send + Unpin>;
+pub type Input = Box<dyn AsyncBufRead + Send + Unpin>;
 /// Output to a client.
 pub type Output = Box<dyn AsyncWrite + Send + Unpin>;
 
@@ -64,7 +64,7 @@ pub struct Streams {
     /// Ends after all that the client sent before it closed the stream or went away. The backend drops it once it
     /// has passed everything on.
     pub stdin: Option<Input>,
-    /// To be shut down when all was written.
+    /// To be written before the backend returns, since the exit status follows then.
     pub stdout: Option<Output>,
     /// None with a terminal.
     pub stderr: Option<Output>,

@@ -7,16 +7,17 @@
 //! Deliberate difference: upstream never hangs up on a command whose client is gone. Here its pipes or its terminal
 //! are closed after a grace period, so that abandoned shells and `tail -f` do not pile up.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, DuplexStream, ReadBuf};
+use bytes::Bytes;
+use futures::{Stream, StreamExt};
+use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{sleep, timeout};
-use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::io::StreamReader;
+use tokio_util::sync::CancellationToken;
 
 use crate::backend::{Command, Input};
-use crate::command::{Kind, LINGER, PIPE_BYTES};
+use crate::command::{Kind, LINGER};
 
 /// Maximum bytes read and discarded after a peer is gone: well above the echo of all in-flight input, but a bound for a
 /// writer such as `yes`.
@@ -44,11 +45,13 @@ impl DisconnectPolicy {
         Self { stdin_dropped: None, grace }
     }
 
-    /// Creates the pipe for stdin: the end to write the client's input to, and the backend's end.
-    pub(crate) fn stdin(&mut self) -> (DuplexStream, Input) {
-        let (ours, pipe) = tokio::io::duplex(PIPE_BYTES);
-        let dropped = self.stdin_dropped.insert(CancellationToken::new()).clone();
-        (ours, Box::new(Stdin { pipe, _dropped: dropped.drop_guard() }))
+    /// The backend's stdin, which reads the client's input in place.
+    pub(crate) fn stdin(&mut self, pieces: impl Stream<Item = Bytes> + Send + Unpin + 'static) -> Input {
+        let dropped = self.stdin_dropped.insert(CancellationToken::new()).clone().drop_guard();
+        Box::new(StreamReader::new(pieces.map(move |piece| {
+            let _with_the_reader = &dropped;
+            Ok::<_, std::io::Error>(piece)
+        })))
     }
 
     /// Completes when the backend may be cancelled. To be awaited once the client has left.
@@ -57,21 +60,6 @@ impl DisconnectPolicy {
             let _ = timeout(LINGER, dropped.cancelled()).await;
         }
         sleep(self.grace).await;
-    }
-}
-
-struct Stdin {
-    pipe: DuplexStream,
-    _dropped: DropGuard,
-}
-
-impl AsyncRead for Stdin {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<std::io::Result<()>> {
-        Pin::new(&mut self.pipe).poll_read(context, buffer)
     }
 }
 

@@ -3,22 +3,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures::StreamExt;
 use serde::Deserialize;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 
 use crate::backend::{Backend, Command, Streams, TerminalSize};
-use crate::closing::{DisconnectPolicy, discard};
-use crate::spdy::{Connection, Reader, Stream, Writer};
+use crate::closing::DisconnectPolicy;
+use crate::output::output;
+use crate::spdy::{Connection, Stream};
 use crate::{Error, status};
 
 /// The client must have opened its streams within this time, as in upstream.
 const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes in flight between client and backend, for each stream.
-pub(crate) const PIPE_BYTES: usize = 64 * 1024;
-/// Bytes read from the backend at a time.
-pub(crate) const CHUNK_BYTES: usize = 32 * 1024;
 /// Queued terminal resizes. Only the last matters, so older ones are dropped when the queue is full.
 pub(crate) const SIZES_MAX: usize = 16;
 /// How long the remaining output is written to a slow client: upstream's idle connection timeout. A user may stay on
@@ -136,21 +132,13 @@ pub(crate) async fn serve(
     let mut error = error.ok_or_else(|| Error::protocol("no error stream"))?.writer;
     let (sizes, resizes) = mpsc::channel(SIZES_MAX);
     let mut tasks = tokio::task::JoinSet::new();
-    let mut outputs = tokio::task::JoinSet::new();
-    let mut streams = Streams { stdin: None, stdout: None, stderr: None, resize: resizes };
     let mut closing = DisconnectPolicy::new(kind, &command);
-    if let Some(stream) = stdin {
-        let (ours, theirs) = closing.stdin();
-        streams.stdin = Some(theirs);
-        tasks.spawn(pump_in(stream.reader, ours));
-    }
-    for (stream, slot) in [(stdout, &mut streams.stdout), (stderr, &mut streams.stderr)] {
-        if let Some(stream) = stream {
-            let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-            *slot = Some(Box::new(theirs));
-            outputs.spawn(pump_out(ours, stream.writer));
-        }
-    }
+    let streams = Streams {
+        stdin: stdin.map(|stream| closing.stdin(stream.reader)),
+        stdout: stdout.map(|stream| output(stream.writer)),
+        stderr: stderr.map(|stream| output(stream.writer)),
+        resize: resizes,
+    };
     if let Some(mut stream) = resize {
         tasks.spawn(async move {
             while let Some(bytes) = stream.reader.next().await {
@@ -160,17 +148,12 @@ pub(crate) async fn serve(
             }
         });
     }
-    let ended = async {
-        let outcome = run(&*backend, kind, &command, streams).await;
-        while outputs.join_next().await.is_some() {}
-        outcome
-    };
     let abandoned = async {
         left(&mut connection).await;
         closing.wait().await;
     };
     let outcome = tokio::select! {
-        outcome = ended => outcome,
+        outcome = run(&*backend, kind, &command, streams) => outcome,
         () = abandoned => return Ok(()),
     };
     let last = match protocol {
@@ -178,35 +161,11 @@ pub(crate) async fn serve(
         _ => status::text_of_exit(&outcome),
     };
     if !last.is_empty() {
-        error.write(last.into()).await?;
+        error.write(last.as_bytes()).await?;
     }
     error.finish().await?;
     drop(error);
     tasks.shutdown().await;
-    let _ = tokio::time::timeout(LINGER, connection.close()).await;
+    connection.close().await;
     Ok(())
-}
-
-/// From the client to the backend.
-pub(crate) async fn pump_in(mut from: Reader, mut to: DuplexStream) {
-    while let Some(bytes) = from.next().await {
-        if to.write_all(&bytes).await.is_err() {
-            return;
-        }
-    }
-    let _ = to.shutdown().await;
-}
-
-/// From the backend to the client.
-pub(crate) async fn pump_out(mut from: DuplexStream, mut to: Writer) {
-    let mut buffer = vec![0; CHUNK_BYTES];
-    while let Ok(n) = from.read(&mut buffer).await {
-        if n == 0 {
-            break;
-        }
-        if to.write(Bytes::copy_from_slice(&buffer[..n])).await.is_err() {
-            return discard(from).await;
-        }
-    }
-    let _ = to.finish().await;
 }

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use crate::buffer::{ReadBuffer, write_records};
 use crate::closing::DISCARD_BYTES_MAX;
-use crate::command::{CHUNK_BYTES, LINGER};
+use crate::command::LINGER;
 
 /// Once one side has ended, the other is closed after it has been silent for this long. Upstream closes it at once,
 /// but closing a socket whose peer still sends, if only pings, resets it and loses the bytes that the peer has not
@@ -28,6 +29,12 @@ pub async fn pipe(client: impl AsyncRead + AsyncWrite + Send, server: impl Async
     }
 }
 
+/// Closes a connection whose session has ended, without losing what the client has yet to read.
+pub(crate) async fn linger(client: impl AsyncRead + AsyncWrite + Send) {
+    let (closed, _) = tokio::io::duplex(1);
+    pipe(client, closed).await;
+}
+
 /// Completes `delay` after the token is cancelled, or after the first poll if it already is.
 pub(crate) async fn after(token: &CancellationToken, delay: Duration) {
     token.cancelled().await;
@@ -41,19 +48,19 @@ async fn carry(
     mut to: impl AsyncWrite + Unpin,
     one_ended: &CancellationToken,
 ) {
-    let mut buffer = vec![0; CHUNK_BYTES];
+    let mut buffer = ReadBuffer::for_relay();
     let mut discarded = 0;
     loop {
-        let n = tokio::select! {
+        let bytes = tokio::select! {
             biased;
-            read = from.read(&mut buffer), if discarded < DISCARD_BYTES_MAX => read.unwrap_or(0),
-            () = after(one_ended, SILENCE) => 0,
+            read = buffer.read(&mut from), if discarded < DISCARD_BYTES_MAX => read.unwrap_or_default(),
+            () = after(one_ended, SILENCE) => break,
         };
-        if n == 0 {
+        if bytes.is_empty() {
             break;
         }
-        if discarded > 0 || to.write_all(&buffer[..n]).await.is_err() || to.flush().await.is_err() {
-            discarded += n as u64;
+        if discarded > 0 || write_records(&mut to, bytes).await.is_err() {
+            discarded += bytes.len() as u64;
             one_ended.cancel();
         }
     }
@@ -63,7 +70,7 @@ async fn carry(
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::duplex;
+    use tokio::io::{AsyncReadExt, duplex};
     use tokio::time::Instant;
 
     use super::*;

@@ -1,6 +1,7 @@
 //! The HTTP server: takes a token, negotiates the protocol, upgrades the connection.
 
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,15 +10,19 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Request, Response, StatusCode};
 use http_body_util::Full;
 use hyper::body::Incoming;
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use isopod_connections::limits::{ConnectionLimit, Permit};
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream};
+use tokio::sync::OwnedMutexGuard;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
 use crate::backend::{Backend, Session};
 use crate::command::Kind;
+use crate::handover::Handover;
 use crate::idle::IdleTimeout;
+use crate::pipe::linger;
 use crate::tokens::Tokens;
 use crate::{Error, command, portforward, spdy, websocket};
 
@@ -28,7 +33,7 @@ const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-v
 const SESSIONS_MAX: usize = 4000;
 /// Connections to the port. They all come from one address, which gets half.
 const CONNECTIONS_MAX: usize = 10_000;
-/// The timeout for request headers.
+/// The timeout for the headers of a request, and of its response.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes in flight on an in-memory connection.
 const DUPLEX_BYTES: usize = 64 * 1024;
@@ -78,14 +83,9 @@ impl StreamingServer {
 
     /// A connection in memory.
     pub fn dial(&self) -> DuplexStream {
-        self.dial_for(None)
-    }
-
-    /// `permit` is that of the socket which is piped to the connection.
-    fn dial_for(&self, permit: Option<Permit>) -> DuplexStream {
         let (ours, theirs) = tokio::io::duplex(DUPLEX_BYTES);
         let server = self.clone();
-        tokio::spawn(async move { server.serve_connection(ours, permit).await });
+        tokio::spawn(async move { server.serve_connection(ours, None).await });
         theirs
     }
 
@@ -99,12 +99,10 @@ impl StreamingServer {
                 accepted = limit.accept(&listener) => accepted,
             };
             let _ = socket.set_nodelay(true);
-            // Data that a client still sends when its session ends must not cause a reset that loses the remaining
-            // output.
-            let connection = self.dial_for(Some(permit.clone()));
+            let server = self.clone();
             tokio::spawn(async move {
                 tokio::select! {
-                    () = crate::pipe(socket, connection) => {}
+                    () = server.serve_connection(socket, Some(permit.clone())) => {}
                     () = permit.evicted() => {}
                 }
             });
@@ -116,8 +114,9 @@ impl StreamingServer {
         io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         permit: Option<Permit>,
     ) {
-        let service = hyper::service::service_fn(|request| {
-            let response = self.handle(request);
+        let service = hyper::service::service_fn(|mut request: Request<Incoming>| {
+            let client = Handover::take(&mut request).holding(permit.clone());
+            let response = self.respond(&request.map(drop), client).map(Full::new);
             // Only a valid token leads to an upgrade.
             if response.status() == StatusCode::SWITCHING_PROTOCOLS
                 && let Some(permit) = &permit
@@ -136,7 +135,8 @@ impl StreamingServer {
         }
     }
 
-    fn handle(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    /// Responds to the request for a session's URL. If that is with 101, the session runs on `client`.
+    pub fn respond(&self, request: &Request<()>, client: Handover) -> Response<Bytes> {
         let mut path = request.uri().path().trim_start_matches('/').split('/');
         let (kind, token) = (path.next().unwrap_or_default(), path.next().unwrap_or_default());
         let Some(upgrade) = Upgrade::of(request.headers()) else {
@@ -153,20 +153,19 @@ impl StreamingServer {
             Ok(negotiated) => negotiated,
             Err(error) => return text(StatusCode::FORBIDDEN, &error.to_string()),
         };
-        let mut response = Response::new(Full::default());
+        let mut response = Response::new(Bytes::new());
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         negotiated.fill(response.headers_mut());
         let backend = self.inner.backend.clone();
-        let upgraded = hyper::upgrade::on(request);
-        tokio::spawn(async move {
-            let outcome = match upgraded.await {
-                Ok(io) => negotiated.run(IdleTimeout::new(TokioIo::new(io)), backend, session).await,
-                Err(e) => Err(Error::protocol(format!("upgrade: {e}"))),
-            };
-            if let Err(e) = outcome {
+        client.spawn(|connection| async move {
+            // The session's tasks hold the lock, and the last of them gives the connection back.
+            let connection = Arc::new(tokio::sync::Mutex::new(connection));
+            let lent = Pin::new(connection.clone().lock_owned().await);
+            if let Err(e) = negotiated.run(lent, backend, session).await {
                 tracing::debug!("streaming session failed: {e}");
             }
             drop(permit);
+            linger(&mut *connection.lock().await).await;
         });
         response
     }
@@ -182,8 +181,8 @@ impl Session {
     }
 }
 
-fn text(status: StatusCode, message: &str) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::from(format!("{message}\n")));
+fn text(status: StatusCode, message: &str) -> Response<Bytes> {
+    let mut response = Response::new(Bytes::from(format!("{message}\n")));
     *response.status_mut() = status;
     response
 }
@@ -295,11 +294,14 @@ impl NegotiatedUpgrade {
 
     async fn run(
         self,
-        io: IdleTimeout<TokioIo<hyper::upgrade::Upgraded>>,
+        mut io: Pin<OwnedMutexGuard<TokioIo<Upgraded>>>,
         backend: Arc<dyn Backend>,
         session: Session,
     ) -> Result<(), Error> {
-        let protocol = self.protocol.as_str();
+        // The 101 response may still be buffered. Once reads and writes are in two tasks, either could flush it.
+        let flushed = tokio::time::timeout(HEAD_TIMEOUT, io.flush()).await;
+        flushed.map_err(|_| Error::Timeout("the client did not read the response"))??;
+        let (io, protocol) = (IdleTimeout::new(io), self.protocol.as_str());
         match (self.upgrade, session) {
             (Upgrade::WebSocket, Session::Exec(command)) => {
                 websocket::serve(io, backend, Kind::Exec, command, protocol).await
@@ -309,8 +311,7 @@ impl NegotiatedUpgrade {
             }
             (Upgrade::WebSocket, Session::PortForward { sandbox, ports }) => {
                 if protocol == websocket::TUNNEL {
-                    let connection = spdy::Connection::serve(websocket::tunnel(io).await);
-                    portforward::serve(connection, backend, sandbox).await;
+                    portforward::serve(websocket::tunnel(io).await, backend, sandbox).await;
                     return Ok(());
                 }
                 portforward::serve_channels(io, backend, sandbox, ports, protocol).await

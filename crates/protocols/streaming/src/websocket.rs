@@ -4,26 +4,31 @@
 //! message `255, n` closes the client's side of channel n. The base64 variants have the channel as a digit
 //! and the rest encoded, in text messages.
 
+use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::task::{Context, Poll};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use futures::stream::{SplitSink, SplitStream};
-use futures::{SinkExt, StreamExt};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream};
+use futures::stream::poll_fn;
+use futures::{Stream, StreamExt};
+use tokio::io::{AsyncRead, AsyncWrite, Join, ReadHalf};
 use tokio::sync::mpsc;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
-use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
-use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_util::io::StreamReader;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::backend::{Backend, Command, Streams, TerminalSize};
-use crate::closing::{DisconnectPolicy, discard};
-use crate::command::{CHUNK_BYTES, Kind, LINGER, PIPE_BYTES, SIZES_MAX, parse_size, run};
-use crate::{Error, status};
+use crate::buffer::DATA_BYTES_MAX;
+use crate::closing::DisconnectPolicy;
+use crate::command::{Kind, SIZES_MAX, parse_size, run};
+use crate::outbox::{Envelope, Outbox};
+use crate::output::{DataSink, output};
+use crate::{Error, spdy, status};
 
 /// The exec and attach protocol versions over WebSocket. Unordered: the client's preference decides.
 pub(crate) const PROTOCOLS: &[&str] = &[
@@ -47,36 +52,101 @@ const CLOSE: u8 = 255;
 
 /// Largest WebSocket message that a client may send, as upstream (`DefaultMaxPayloadBytes` of `x/net/websocket`).
 pub const WEBSOCKET_MESSAGE_BYTES_MAX: usize = 32 << 20;
-/// Messages that wait to be written.
-pub(crate) const MESSAGES_MAX: usize = 16;
-/// An idle connection is pinged at this interval, so that proxies do not close it.
-const PING_INTERVAL: Duration = Duration::from_secs(30);
+/// Bytes read at a time. tungstenite zeroes them before each read, and TLS yields no more than a record of 16 KiB.
+const READ_BYTES: usize = 32 << 10;
+/// Messages are passed on in pieces, so that few large ones are in memory at a time.
+const PIECE_BYTES: usize = 64 << 10;
+/// Pieces that wait for their reader.
+const PIECES_MAX: usize = 4;
 
 /// The underlying transport.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Socket for T {}
 
-pub(crate) async fn open<S: Socket>(io: S) -> WebSocketStream<S> {
+/// The messages of a client.
+pub(crate) type Messages<S> = WebSocketStream<Join<ReadHalf<S>, Replies>>;
+
+/// Takes what tungstenite writes, which is only its replies to pings and to a Close frame, each in one piece.
+pub(crate) struct Replies(Outbox);
+
+impl AsyncWrite for Replies {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, frame: &[u8]) -> Poll<io::Result<usize>> {
+        self.0.reply(frame);
+        Poll::Ready(Ok(frame.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+/// Both directions of a connection, and the task that writes.
+pub(crate) async fn open<S: Socket>(io: S, base64: bool) -> (Messages<S>, Outbox, AbortOnDropHandle<()>) {
+    let (from, to) = tokio::io::split(io);
+    let envelope = if base64 { Envelope::TextMessage } else { Envelope::BinaryMessage };
+    let (outbox, writer) = Outbox::start(to, envelope);
     let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BYTES)
+        .write_buffer_size(0)
         .max_message_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX))
         .max_frame_size(Some(WEBSOCKET_MESSAGE_BYTES_MAX));
-    WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await
+    let io = tokio::io::join(from, Replies(outbox.clone()));
+    (WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await, outbox, writer)
 }
 
-/// The Close frame. Clients treat one without a status as a failure.
-fn close_frame() -> Message {
-    Message::Close(Some(CloseFrame { code: CloseCode::Normal, reason: Utf8Bytes::default() }))
+/// One channel, to the client.
+pub(crate) struct Channel {
+    pub(crate) number: u8,
+    pub(crate) base64: bool,
+    pub(crate) outbox: Outbox,
 }
 
-pub(crate) fn encode(base64: bool, channel: u8, bytes: &[u8]) -> Message {
-    match base64 {
-        false => {
-            let mut message = Vec::with_capacity(bytes.len() + 1);
-            message.push(channel);
-            message.extend_from_slice(bytes);
-            Message::binary(message)
+impl Channel {
+    /// Sends one message.
+    pub(crate) async fn send(&self, bytes: &[u8]) -> io::Result<()> {
+        match self.base64 {
+            false => self.outbox.send(&[&[self.number], bytes]).await,
+            true => self.outbox.send(&[self.text(bytes).as_bytes()]).await,
         }
-        true => Message::text(format!("{channel}{}", BASE64.encode(bytes))),
+    }
+
+    fn text(&self, bytes: &[u8]) -> String {
+        format!("{}{}", self.number, BASE64.encode(bytes))
+    }
+}
+
+impl DataSink for Channel {
+    fn poll_data(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let length = bytes.len().min(if self.base64 { DATA_BYTES_MAX / 4 * 3 } else { DATA_BYTES_MAX });
+        let sent = if self.base64 {
+            let text = self.text(&bytes[..length]);
+            self.outbox.poll_send(context, &[text.as_bytes()])
+        } else {
+            self.outbox.poll_send(context, &[&[self.number], &bytes[..length]])
+        };
+        sent.map_ok(|()| length)
+    }
+}
+
+/// One channel, from the client.
+pub(crate) struct Inbox(mpsc::Sender<Bytes>);
+
+impl Inbox {
+    /// With the pieces for its reader, which end when the inbox is dropped.
+    pub(crate) fn new() -> (Self, impl Stream<Item = Bytes> + Send + Unpin) {
+        let (sender, mut pieces) = mpsc::channel(PIECES_MAX);
+        (Self(sender), poll_fn(move |context| pieces.poll_recv(context)))
+    }
+
+    /// Waits for room. A reader that has ended takes no more, but its output may still be coming.
+    pub(crate) async fn deliver(&self, bytes: Bytes) {
+        for piece in bytes.chunks(PIECE_BYTES) {
+            let _ = self.0.send(bytes.slice_ref(piece)).await;
+        }
     }
 }
 
@@ -100,7 +170,7 @@ pub(crate) fn decode(base64: bool, message: Message) -> Result<Option<(u8, Bytes
 /// Reads what a client sends, for fuzzing: the channels and their bytes, until it ends or is refused.
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) async fn read_all<S: Socket>(io: S, base64: bool) -> Vec<(u8, Bytes)> {
-    let mut source = open(io).await;
+    let (mut source, _, _writer) = open(io, base64).await;
     let mut read = Vec::new();
     while let Some(Ok(message)) = source.next().await {
         match decode(base64, message) {
@@ -112,37 +182,6 @@ pub(crate) async fn read_all<S: Socket>(io: S, base64: bool) -> Vec<(u8, Bytes)>
     read
 }
 
-/// Writes messages in the order they come, and pings when none do.
-pub(crate) async fn write_messages<S: Socket>(
-    mut sink: SplitSink<WebSocketStream<S>, Message>,
-    mut messages: mpsc::Receiver<Message>,
-) {
-    loop {
-        let message = match tokio::time::timeout(PING_INTERVAL, messages.recv()).await {
-            Ok(Some(message)) => message,
-            Ok(None) => break,
-            Err(_) => Message::Ping(Bytes::new()),
-        };
-        if sink.send(message).await.is_err() {
-            return;
-        }
-    }
-    let _ = sink.send(close_frame()).await;
-    let _ = sink.close().await;
-}
-
-async fn pump_out(mut from: DuplexStream, base64: bool, channel: u8, to: mpsc::Sender<Message>) {
-    let mut buffer = vec![0; CHUNK_BYTES];
-    while let Ok(n) = from.read(&mut buffer).await {
-        if n == 0 {
-            return;
-        }
-        if to.send(encode(base64, channel, &buffer[..n])).await.is_err() {
-            return discard(from).await;
-        }
-    }
-}
-
 /// Serves an exec or attach.
 pub(crate) async fn serve<S: Socket>(
     io: S,
@@ -152,78 +191,63 @@ pub(crate) async fn serve<S: Socket>(
     protocol: &str,
 ) -> Result<(), Error> {
     let (base64, closes) = (protocol.contains("base64"), protocol.starts_with("v5."));
-    let (sink, source) = open(io).await.split();
-    let (messages, to_write) = mpsc::channel(MESSAGES_MAX);
-    let writer = AbortOnDropHandle::new(tokio::spawn(write_messages(sink, to_write)));
+    let (source, outbox, mut writer) = open(io, base64).await;
+    let channel = |number| Channel { number, base64, outbox: outbox.clone() };
     let (sizes, resize) = mpsc::channel(SIZES_MAX);
-    let mut streams = Streams { stdin: None, stdout: None, stderr: None, resize };
-    let mut outputs = tokio::task::JoinSet::new();
     let mut closing = DisconnectPolicy::new(kind, &command);
-    let (stdin, theirs) = command.stdin.then(|| closing.stdin()).unzip();
-    streams.stdin = theirs;
-    for (wanted, channel, slot) in
-        [(command.stdout, STDOUT, &mut streams.stdout), (command.stderr, STDERR, &mut streams.stderr)]
-    {
-        if wanted {
-            let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-            *slot = Some(Box::new(theirs));
-            outputs.spawn(pump_out(ours, base64, channel, messages.clone()));
-        }
-    }
+    let (stdin, pieces) = command.stdin.then(Inbox::new).unzip();
+    let streams = Streams {
+        stdin: pieces.map(|pieces| closing.stdin(pieces)),
+        stdout: command.stdout.then(|| output(channel(STDOUT))),
+        stderr: command.stderr.then(|| output(channel(STDERR))),
+        resize,
+    };
     // Some clients wait for a first message before they consider the connection established.
     let first = match (command.stdout, command.stderr) {
         (true, _) => STDOUT,
         (false, true) => STDERR,
         (false, false) => ERROR,
     };
-    let _ = messages.send(encode(base64, first, b"")).await;
-    let stop_writing = writer.abort_handle();
+    let _ = channel(first).send(b"").await;
     let ended = async {
         let outcome = run(&*backend, kind, &command, streams).await;
-        while outputs.join_next().await.is_some() {}
         let last = match protocol.starts_with('v') {
             true => status::of_exit(&outcome).to_string(),
             false => status::text_of_exit(&outcome),
         };
         if !last.is_empty() {
-            let _ = messages.send(encode(base64, ERROR, last.as_bytes())).await;
+            let _ = channel(ERROR).send(last.as_bytes()).await;
         }
-        drop(messages);
-        let _ = tokio::time::timeout(LINGER, writer).await;
+        outbox.close();
+        let _ = (&mut writer).await;
     };
     let abandoned = async {
         let outcome = receive(source, base64, closes, stdin, sizes).await;
         // This closes the connection, which the client may be waiting for.
-        stop_writing.abort();
+        outbox.abandon();
         closing.wait().await;
         outcome
     };
-    tokio::select! {
-        () = ended => Ok(()),
+    let outcome = tokio::select! {
+        () = ended => return Ok(()),
         outcome = abandoned => outcome,
-    }
+    };
+    let _ = writer.await;
+    outcome
 }
 
 async fn receive<S: Socket>(
-    mut source: SplitStream<WebSocketStream<S>>,
+    mut source: Messages<S>,
     base64: bool,
     closes: bool,
-    mut stdin: Option<DuplexStream>,
+    mut stdin: Option<Inbox>,
     sizes: mpsc::Sender<TerminalSize>,
 ) -> Result<(), Error> {
     while let Some(message) = source.next().await {
-        let message = message?;
-        if message.is_close() {
-            // The reply to it may wait behind output that the client does not read.
-            stdin = None;
-        }
-        match decode(base64, message)? {
+        match decode(base64, message?)? {
             Some((STDIN, bytes)) => {
-                // An ended command takes no input, but its output may still be coming.
-                if let Some(pipe) = &mut stdin
-                    && pipe.write_all(&bytes).await.is_err()
-                {
-                    stdin = None;
+                if let Some(stdin) = &stdin {
+                    stdin.deliver(bytes).await;
                 }
             }
             Some((RESIZE, bytes)) => {
@@ -242,37 +266,13 @@ async fn receive<S: Socket>(
     Ok(())
 }
 
-/// The byte stream inside of a tunnel's binary messages.
-pub(crate) async fn tunnel<S: Socket>(io: S) -> DuplexStream {
-    let (mut sink, mut source) = open(io).await.split();
-    let (ours, theirs) = tokio::io::duplex(PIPE_BYTES);
-    let (mut from_inside, mut to_inside) = tokio::io::split(ours);
-    tokio::spawn(async move {
-        while let Some(Ok(message)) = source.next().await {
-            if let Message::Binary(bytes) = message
-                && to_inside.write_all(&bytes).await.is_err()
-            {
-                return;
-            }
-        }
-        let _ = to_inside.shutdown().await;
+/// The SPDY connection inside of a tunnel's binary messages.
+pub(crate) async fn tunnel<S: Socket>(io: S) -> spdy::Connection {
+    let (source, outbox, writer) = open(io, false).await;
+    let pieces = source.map(|message| match message {
+        Ok(Message::Binary(bytes)) => Ok(bytes),
+        Ok(_) => Ok(Bytes::new()),
+        Err(error) => Err(io::Error::other(error)),
     });
-    tokio::spawn(async move {
-        let mut buffer = vec![0; CHUNK_BYTES];
-        loop {
-            let message = match tokio::time::timeout(PING_INTERVAL, from_inside.read(&mut buffer)).await {
-                Ok(Ok(n)) if n > 0 => Message::binary(Bytes::copy_from_slice(&buffer[..n])),
-                Ok(_) => break,
-                Err(_) => Message::Ping(Bytes::new()),
-            };
-            if sink.send(message).await.is_err() {
-                // A blocked SPDY writer would keep the reader from the frames that have arrived.
-                drop(sink);
-                return discard(from_inside).await;
-            }
-        }
-        let _ = sink.send(close_frame()).await;
-        let _ = sink.close().await;
-    });
-    theirs
+    spdy::Connection::from_parts(StreamReader::new(pieces), outbox, writer)
 }

@@ -11,19 +11,22 @@
 mod spdy;
 mod websocket;
 
+use std::future::poll_fn;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::maybe_done;
 use futures::{Stream, StreamExt};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::Error;
 use crate::backend::{Backend, PortStream};
+use crate::buffer::ReadBuffer;
 use crate::closing::discard;
-use crate::command::{CHUNK_BYTES, LINGER};
+use crate::command::LINGER;
+use crate::output::DataSink;
 use crate::pipe::after;
 
 pub(crate) use spdy::{PROTOCOL, serve};
@@ -39,12 +42,18 @@ const PORT_GRACE: Duration = Duration::from_secs(10);
 const CLIENT_ENDED: Duration = Duration::from_secs(10 * 60);
 
 /// Sends a port's data to the client.
-trait ToClient {
-    async fn write(&mut self, bytes: Bytes) -> Result<(), Error>;
+trait ToClient: DataSink {
     /// Signals EOF, if the protocol can.
     async fn finish(&mut self) -> Result<(), Error>;
     /// Completes when the client stops receiving.
     async fn gone(&self);
+}
+
+async fn send_all(to_client: &mut impl ToClient, mut bytes: &[u8]) -> std::io::Result<()> {
+    while !bytes.is_empty() {
+        bytes = &bytes[poll_fn(|context| to_client.poll_data(context, bytes)).await?..];
+    }
+    Ok(())
 }
 
 /// How an established connection ended.
@@ -105,16 +114,16 @@ async fn copy(
         ended.cancel();
     };
     let outbound = async {
-        let mut buffer = vec![0; CHUNK_BYTES];
+        let mut buffer = ReadBuffer::for_frames();
         loop {
             let read = tokio::select! {
-                read = from_port.read(&mut buffer) => read,
+                read = buffer.read(&mut from_port) => read,
                 () = to_client.gone() => return End::Closed,
                 () = after(&client_ended, CLIENT_ENDED) => return End::Reset,
             };
             match read {
-                Ok(0) => break,
-                Ok(n) if to_client.write(Bytes::copy_from_slice(&buffer[..n])).await.is_ok() => {}
+                Ok([]) => break,
+                Ok(bytes) if send_all(to_client, bytes).await.is_ok() => {}
                 Ok(_) => return End::Closed,
                 Err(_) => return End::Reset,
             }

@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
@@ -23,10 +22,6 @@ const PAIR_TIMEOUT: Duration = Duration::from_secs(30);
 const PAIRS_MAX: usize = 500;
 
 impl ToClient for Writer {
-    async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
-        Self::write(self, bytes).await
-    }
-
     async fn finish(&mut self) -> Result<(), Error> {
         Self::finish(self).await
     }
@@ -77,7 +72,7 @@ impl PendingPair {
     async fn give_up(self, request: &str) {
         if let Some(mut error) = self.error {
             let text = format!("(request={request}) timed out waiting for streams");
-            let _ = error.writer.write(text.into()).await;
+            let _ = error.writer.write(text.as_bytes()).await;
             let _ = error.writer.finish().await;
         }
         if let Some((_, mut data)) = self.data {
@@ -139,20 +134,19 @@ pub(crate) async fn serve(mut connection: Connection, backend: Arc<dyn Backend>,
         }
     }
     while pairs.join_next().await.is_some() {}
+    connection.close().await;
 }
 
 async fn serve_pair(backend: &dyn Backend, sandbox: &str, port: u16, data: Stream, mut error: Writer) {
     let Stream { reader, mut writer, .. } = data;
-    let from_client =
-        futures::stream::unfold(reader, async |mut reader| reader.next().await.map(|bytes| (bytes, reader)));
-    let outcome = forward(backend, sandbox, port, Box::pin(from_client), &mut writer).await;
+    let outcome = forward(backend, sandbox, port, reader, &mut writer).await;
     // kubectl waits for the end of both streams, whatever happened.
     let _ = match &outcome {
         Ok(End::Closed) => writer.finish().await,
         Ok(End::Reset) | Err(_) => writer.reset().await,
     };
     if let Err(e) = outcome {
-        let _ = error.write(e.to_string().into()).await;
+        let _ = error.write(e.to_string().as_bytes()).await;
     }
     let _ = error.finish().await;
 }

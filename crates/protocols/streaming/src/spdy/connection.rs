@@ -1,27 +1,31 @@
 //! Multiplexes streams on a SPDY connection.
 //!
-//! One task reads frames and dispatches them to the streams; another writes. An unread stream blocks the connection, as
+//! One task reads frames and dispatches them to the streams; another writes the outbox. An unread stream blocks the connection, as
 //! it does in the clients, so nothing is dropped and memory stays bounded.
 
 use std::collections::HashMap;
+use std::io;
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
-use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
-use super::frame::{Frame, FrameReader, FrameWriter};
+use super::frame::{Frame, FrameReader, FrameWriter, data_header, reset};
 use super::headers::Headers;
 use crate::Error;
+use crate::buffer::DATA_BYTES_MAX;
+use crate::outbox::{Envelope, Outbox};
+use crate::output::DataSink;
 
 /// Maximum concurrent streams per connection. Port-forward uses two for each client connection.
 const STREAMS_MAX: usize = 1024;
 /// Pieces of data (of up to 32 KiB) that wait for a stream's reader.
 const PIECES_MAX: usize = 8;
-/// Frames that wait to be written.
-const FRAMES_MAX: usize = 32;
 
 const RESET_REFUSED: u32 = 3;
 const RESET_CANCEL: u32 = 5;
@@ -30,9 +34,9 @@ const RESET_CANCEL: u32 = 5;
 #[derive(Debug)]
 pub struct Connection {
     streams: mpsc::Receiver<Stream>,
-    frames: mpsc::Sender<Frame>,
-    reader: AbortHandle,
-    writer: Option<tokio::task::JoinHandle<()>>,
+    outbox: Outbox,
+    reader: AbortOnDropHandle<()>,
+    writer: AbortOnDropHandle<()>,
 }
 
 /// A stream that the client opened.
@@ -59,7 +63,7 @@ pub struct Reader {
 #[derive(Debug)]
 pub struct Writer {
     id: u32,
-    frames: mpsc::Sender<Frame>,
+    outbox: Outbox,
     finished: bool,
     gone: Arc<CancellationToken>,
 }
@@ -71,16 +75,18 @@ struct StreamEntry {
     gone: Weak<CancellationToken>,
 }
 
-impl Reader {
-    /// The next piece; none when the client has finished, or is gone.
-    pub async fn next(&mut self) -> Option<Bytes> {
-        self.pieces.recv().await
+/// Ends when the client has finished, or is gone.
+impl futures::Stream for Reader {
+    type Item = Bytes;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
+        self.pieces.poll_recv(context)
     }
 }
 
 impl Writer {
-    /// Sends data. Fails when the client is [`gone`](Self::gone).
-    pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
+    /// Sends data in one frame. Fails when the client is [`gone`](Self::gone).
+    pub async fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.send(bytes, false).await
     }
 
@@ -89,13 +95,13 @@ impl Writer {
         if std::mem::replace(&mut self.finished, true) {
             return Ok(());
         }
-        self.send(Bytes::new(), true).await
+        self.send(&[], true).await
     }
 
     /// Ends the stream at once, in both directions.
     pub async fn reset(&mut self) -> Result<(), Error> {
         self.finished = true;
-        self.frames.send(Frame::Reset { id: self.id, status: RESET_CANCEL }).await.map_err(|_| gone())
+        Ok(self.outbox.send(&[&reset(self.id, RESET_CANCEL)]).await?)
     }
 
     /// Completes when the client has reset the stream or disconnected. A client that has only finished sending may
@@ -104,42 +110,55 @@ impl Writer {
         self.gone.cancelled().await;
     }
 
-    async fn send(&mut self, bytes: Bytes, fin: bool) -> Result<(), Error> {
-        if self.gone.is_cancelled() {
-            return Err(gone());
-        }
-        self.frames.send(Frame::Data { id: self.id, fin, bytes }).await.map_err(|_| gone())
+    async fn send(&self, bytes: &[u8], fin: bool) -> Result<(), Error> {
+        self.check()?;
+        Ok(self.outbox.send(&[&data_header(self.id, fin, bytes.len()), bytes]).await?)
+    }
+
+    fn check(&self) -> io::Result<()> {
+        if self.gone.is_cancelled() { Err(io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
     }
 }
 
-fn gone() -> Error {
-    Error::Io(std::io::ErrorKind::BrokenPipe.into())
+impl DataSink for Writer {
+    fn poll_data(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.check()?;
+        let length = bytes.len().min(DATA_BYTES_MAX);
+        let header = data_header(self.id, false, length);
+        self.outbox.poll_send(context, &[&header, &bytes[..length]]).map_ok(|()| length)
+    }
+
+    fn end_now(&mut self) {
+        if !std::mem::replace(&mut self.finished, true) && self.check().is_ok() {
+            self.outbox.send_now(&data_header(self.id, true, 0));
+        }
+    }
 }
 
 impl Connection {
     /// Serves a connection; its streams come from [`accept`](Self::accept).
     pub fn serve(io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> Self {
         let (read_half, write_half) = tokio::io::split(io);
-        let (frames, mut to_write) = mpsc::channel::<Frame>(FRAMES_MAX);
+        let (outbox, writer) = Outbox::start(write_half, Envelope::None);
+        Self::from_parts(read_half, outbox, writer)
+    }
+
+    /// `writer` is the task of `outbox`.
+    pub(crate) fn from_parts(
+        from: impl AsyncRead + Send + Unpin + 'static,
+        outbox: Outbox,
+        writer: AbortOnDropHandle<()>,
+    ) -> Self {
         let (new_streams, streams) = mpsc::channel(16);
-        let writer = tokio::spawn(async move {
-            let mut writer = FrameWriter::new(write_half);
-            while let Some(frame) = to_write.recv().await {
-                if writer.write(&frame).await.is_err() {
-                    return;
-                }
-            }
-            let _ = writer.shutdown().await;
-        });
-        let answers = frames.clone();
+        let answers = outbox.clone();
         let reader = tokio::spawn(async move {
             let gone = CancellationToken::new();
-            if let Err(e) = read(FrameReader::new(read_half), answers, new_streams, &gone).await {
+            if let Err(e) = read(FrameReader::new(from), answers, new_streams, &gone).await {
                 tracing::debug!("SPDY connection failed: {e}");
             }
             gone.cancel();
         });
-        Self { streams, frames, reader: reader.abort_handle(), writer: Some(writer) }
+        Self { streams, outbox, reader: AbortOnDropHandle::new(reader), writer }
     }
 
     /// The next stream that the client opens; none when it is gone.
@@ -148,33 +167,22 @@ impl Connection {
     }
 
     /// Writes what the streams have sent, and closes the connection.
-    pub async fn close(mut self) {
+    pub async fn close(self) {
         self.reader.abort();
-        let (closed, _) = mpsc::channel(1);
-        // The writer ends with the last sender; the streams' own are gone or going.
-        self.frames = closed;
-        if let Some(writer) = self.writer.take() {
-            let _ = writer.await;
-        }
-    }
-}
-
-impl Drop for Connection {
-    fn drop(&mut self) {
-        self.reader.abort();
+        self.outbox.close();
+        let _ = self.writer.await;
     }
 }
 
 async fn read<R: AsyncRead + Unpin>(
     mut frames: FrameReader<R>,
-    answers: mpsc::Sender<Frame>,
+    outbox: Outbox,
     new_streams: mpsc::Sender<Stream>,
     connection_gone: &CancellationToken,
 ) -> Result<(), Error> {
     let mut open: HashMap<u32, StreamEntry> = HashMap::new();
     let mut last = 0;
-    // A client that no longer reads may still have sent data that must be delivered.
-    let answer = async |frame: Frame| drop(answers.send(frame).await);
+    let mut encoder = FrameWriter::new(Vec::new());
     while let Some(frame) = frames.next().await? {
         match frame {
             Frame::SynStream { id, fin, headers } => {
@@ -184,7 +192,7 @@ async fn read<R: AsyncRead + Unpin>(
                 last = id;
                 open.retain(|_, stream| stream.gone.strong_count() > 0);
                 if open.len() >= STREAMS_MAX {
-                    answer(Frame::Reset { id, status: RESET_REFUSED }).await;
+                    answer(&outbox, &reset(id, RESET_REFUSED)).await;
                     continue;
                 }
                 let (sender, pieces) = mpsc::channel(PIECES_MAX);
@@ -193,8 +201,9 @@ async fn read<R: AsyncRead + Unpin>(
                     id,
                     StreamEntry { pieces: (!fin).then_some(sender), gone: Arc::downgrade(&gone) },
                 );
-                answer(Frame::SynReply { id, fin: false, headers: Headers::default() }).await;
-                let writer = Writer { id, frames: answers.clone(), finished: false, gone: gone.clone() };
+                let reply = Frame::SynReply { id, fin: false, headers: Headers::default() };
+                answer(&outbox, encoder.encode(&reply).await?).await;
+                let writer = Writer { id, outbox: outbox.clone(), finished: false, gone: gone.clone() };
                 let stream = Stream { id, headers, reader: Reader { pieces, _gone: gone }, writer };
                 if new_streams.send(stream).await.is_err() {
                     return Ok(());
@@ -220,7 +229,7 @@ async fn read<R: AsyncRead + Unpin>(
                 }
             }
             // Odd ping IDs are the client's; even ones are replies to ours.
-            Frame::Ping(id) if id % 2 == 1 => answer(Frame::Ping(id)).await,
+            Frame::Ping(id) if id % 2 == 1 => answer(&outbox, encoder.encode(&Frame::Ping(id)).await?).await,
             Frame::GoAway { .. } => tracing::debug!("received GOAWAY from the client"),
             Frame::Ping(_) | Frame::SynReply { .. } | Frame::Headers { .. } | Frame::Ignored => {}
         }
@@ -228,8 +237,15 @@ async fn read<R: AsyncRead + Unpin>(
     Ok(())
 }
 
+/// Ignores a failure: a client that no longer reads may still have sent data that must be delivered.
+async fn answer(outbox: &Outbox, frame: &[u8]) {
+    let _ = outbox.send(&[frame]).await;
+}
+
 #[cfg(test)]
 mod tests {
+    use futures::StreamExt;
+
     use super::*;
 
     #[tokio::test]
@@ -251,7 +267,7 @@ mod tests {
         assert_eq!(stream.reader.next().await.unwrap(), "in");
         assert_eq!(stream.reader.next().await.unwrap(), "put");
         assert_eq!(stream.reader.next().await, None);
-        stream.writer.write("out".into()).await.unwrap();
+        stream.writer.write(b"out").await.unwrap();
         stream.writer.finish().await.unwrap();
         drop(stream);
         let closing = tokio::spawn(connection.close());
@@ -275,11 +291,11 @@ mod tests {
         let (mut ended, mut reset) = (open(1).await, open(3).await);
         writer.write(&Frame::Reset { id: 3, status: RESET_CANCEL }).await.unwrap();
         reset.writer.gone().await;
-        assert!(reset.writer.write("late".into()).await.is_err());
+        assert!(reset.writer.write(b"late").await.is_err());
         // The other one is open for answers.
         assert_eq!(ended.reader.next().await.unwrap(), "all");
         assert_eq!(ended.reader.next().await, None);
-        ended.writer.write("answer".into()).await.unwrap();
+        ended.writer.write(b"answer").await.unwrap();
         drop((read_half, writer));
         ended.writer.gone().await;
     }

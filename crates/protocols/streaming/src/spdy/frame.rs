@@ -186,12 +186,8 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
         self.buffer.clear();
         match frame {
             Frame::Data { id, fin, bytes } => {
-                self.buffer.put_u32(*id);
-                self.put_flags(*fin, bytes.len());
-                self.io.write_all(&self.buffer).await?;
-                self.io.write_all(bytes).await?;
-                self.io.flush().await?;
-                return Ok(());
+                self.buffer.put_slice(&data_header(*id, *fin, bytes.len()));
+                self.buffer.put_slice(bytes);
             }
             Frame::SynStream { id, fin, headers } => {
                 let block = self.headers.compress(headers)?;
@@ -213,11 +209,7 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
                 self.buffer.put_u32(*id);
                 self.buffer.put_slice(&block);
             }
-            Frame::Reset { id, status } => {
-                self.control(RST_STREAM, false, 8);
-                self.buffer.put_u32(*id);
-                self.buffer.put_u32(*status);
-            }
+            Frame::Reset { id, status } => self.buffer.put_slice(&reset(*id, *status)),
             Frame::Ping(id) => {
                 self.control(PING, false, 4);
                 self.buffer.put_u32(*id);
@@ -240,15 +232,34 @@ impl<W: AsyncWrite + Unpin> FrameWriter<W> {
     }
 
     fn control(&mut self, kind: u16, fin: bool, length: usize) {
-        self.buffer.put_u16(0x8000 | VERSION);
-        self.buffer.put_u16(kind);
-        self.put_flags(fin, length);
+        self.buffer.put_slice(&control_header(kind, fin, length));
     }
+}
 
-    fn put_flags(&mut self, fin: bool, length: usize) {
-        let length = u32::try_from(length).expect("frames are shorter than 16 MiB");
-        self.buffer.put_u32(length | if fin { u32::from(FLAG_FIN) << 24 } else { 0 });
+impl FrameWriter<Vec<u8>> {
+    /// The bytes of a frame, which must be sent before those of the next: header blocks share one compression context.
+    pub(super) async fn encode(&mut self, frame: &Frame) -> Result<&[u8], Error> {
+        self.io.clear();
+        self.write(frame).await?;
+        Ok(&self.io)
     }
+}
+
+/// What precedes the `length` bytes of a data frame.
+pub(super) fn data_header(id: u32, fin: bool, length: usize) -> [u8; 8] {
+    let flags = if fin { u64::from(FLAG_FIN) } else { 0 };
+    debug_assert!(length < 1 << 24, "frames are shorter than 16 MiB");
+    (u64::from(id) << 32 | flags << 24 | length as u64).to_be_bytes()
+}
+
+/// It has the version and the type where a data frame has the stream.
+fn control_header(kind: u16, fin: bool, length: usize) -> [u8; 8] {
+    data_header(u32::from(0x8000 | VERSION) << 16 | u32::from(kind), fin, length)
+}
+
+/// A whole [`Frame::Reset`].
+pub(super) fn reset(id: u32, status: u32) -> Vec<u8> {
+    [&control_header(RST_STREAM, false, 8)[..], &id.to_be_bytes(), &status.to_be_bytes()].concat()
 }
 
 #[cfg(test)]
