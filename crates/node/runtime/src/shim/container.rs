@@ -6,7 +6,9 @@ use std::os::fd::{BorrowedFd, OwnedFd};
 
 use jiff::Timestamp;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
-use nix::unistd::{pipe2, read, write};
+use nix::unistd::{pipe2, write};
+use rustix::buffer::spare_capacity;
+use rustix::io::{Errno, read};
 
 use super::create::Stdio;
 use super::logs::{Log, Stream};
@@ -14,6 +16,10 @@ use super::protocol::{Exit, Start, State, Streams};
 
 /// Output that may wait for a slow client when the container has exited; a client further behind is dropped.
 const SINK_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes read at a time from a quiet container, so that its shim touches little memory.
+const QUIET_READ_BYTES: usize = 4096;
+/// Bytes read at a time once a read has filled that: a full pipe.
+const BUSY_READ_BYTES: usize = 64 * 1024;
 
 /// A container.
 pub(crate) struct Container {
@@ -25,6 +31,8 @@ pub(crate) struct Container {
     pub(crate) stderr: Option<OwnedFd>,
     stdin: Option<OwnedFd>,
     sinks: Vec<Sink>,
+    /// Whether the latest read of its output was large.
+    is_busy: bool,
     /// Connections that wait for the container to exit.
     pub(crate) attached: Vec<u64>,
 }
@@ -78,7 +86,17 @@ impl Container {
             None => (ours.stdout, ours.stdin),
         };
         let stderr = ours.stderr;
-        Self { start, state, log, stdout, stderr, stdin, sinks: Vec::new(), attached: Vec::new() }
+        Self {
+            start,
+            state,
+            log,
+            stdout,
+            stderr,
+            stdin,
+            sinks: Vec::new(),
+            is_busy: false,
+            attached: Vec::new(),
+        }
     }
 
     /// Attaches a client: takes its output descriptors, and returns the one for stdin.
@@ -105,20 +123,20 @@ impl Container {
 
     /// Copies a stream's output to the log and to attached clients. Returns whether more may follow.
     pub(crate) fn pump(&mut self, stream: Stream) -> bool {
-        let mut buffer = [0u8; 32 * 1024];
         let source = match stream {
             Stream::Stdout => &self.stdout,
             Stream::Stderr => &self.stderr,
         };
         let Some(fd) = source else { return false };
-        match read(fd, &mut buffer) {
-            Ok(n) if n > 0 => {
-                let output = &buffer[..n];
-                self.log.write(stream, output, Timestamp::now());
-                self.sinks.retain_mut(|sink| sink.stream != stream || sink.push(output));
+        let mut output = Vec::with_capacity(if self.is_busy { BUSY_READ_BYTES } else { QUIET_READ_BYTES });
+        match read(fd, spare_capacity(&mut output)) {
+            Ok(1..) => {
+                self.is_busy = output.len() >= QUIET_READ_BYTES;
+                self.log.write(stream, &output, Timestamp::now());
+                self.sinks.retain_mut(|sink| sink.stream != stream || sink.push(&output));
                 true
             }
-            Err(nix::Error::EAGAIN | nix::Error::EINTR) => false,
+            Err(Errno::AGAIN | Errno::INTR) => false,
             // The end of a pipe, or of a terminal (EIO).
             Ok(_) | Err(_) => {
                 self.log.flush(stream, Timestamp::now());
@@ -162,7 +180,9 @@ impl Container {
 
 impl Sink {
     fn push(&mut self, output: &[u8]) -> bool {
-        self.waiting.extend(output);
+        // An error shows again in the flush.
+        let written = if self.waiting.is_empty() { write(&self.fd, output).unwrap_or(0) } else { 0 };
+        self.waiting.extend(&output[written..]);
         self.flush() && self.waiting.len() <= SINK_BYTES_MAX
     }
 

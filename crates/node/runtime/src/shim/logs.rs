@@ -11,6 +11,11 @@ use jiff::Timestamp;
 
 /// Lines are split at this many bytes, as by the Docker and CRI loggers.
 const PART_BYTES_MAX: usize = 16 * 1024;
+/// The most bytes written at a time. The entries for a full pipe of usual lines fit, and empty lines, which grow
+/// 41-fold, take no more memory.
+const BATCH_BYTES_MAX: usize = 96 * 1024;
+/// The length of an entry's timestamp, stream and tag.
+const PREFIX_BYTES: usize = "2006-01-02T15:04:05.999999999Z stdout F ".len();
 
 /// One of the two output streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,51 +66,76 @@ impl Log {
 
     /// Logs the output of a stream.
     pub(crate) fn write(&mut self, stream: Stream, output: &[u8], now: Timestamp) {
-        let mut out = Vec::with_capacity(output.len() + 64);
+        let mut batch = Batch::new(self.file.as_ref(), stream, now, output.len());
         let partial = &mut self.partial[stream as usize];
-        for piece in output.split_inclusive(|byte| *byte == b'\n') {
-            let (mut text, ends) = match piece.strip_suffix(b"\n") {
-                Some(text) => (text, true),
-                None => (piece, false),
-            };
-            while partial.len() + text.len() > PART_BYTES_MAX {
-                let (now_part, later) = text.split_at(PART_BYTES_MAX - partial.len());
-                partial.extend_from_slice(now_part);
-                render(&mut out, stream, b'P', partial, now);
-                partial.clear();
-                text = later;
-            }
-            partial.extend_from_slice(text);
-            if ends {
-                render(&mut out, stream, b'F', partial, now);
-                partial.clear();
-            }
+        let mut start = 0;
+        for end in memchr::memchr_iter(b'\n', output) {
+            let text = batch.split_long(partial, &output[start..end]);
+            batch.push(b'F', partial, text);
+            start = end + 1;
         }
-        self.append(&out);
+        let text = batch.split_long(partial, &output[start..]);
+        partial.extend_from_slice(text);
+        batch.write();
     }
 
     /// Writes an unterminated last line as a partial entry, so that readers add no newline that the container did not
     /// write.
     pub(crate) fn flush(&mut self, stream: Stream, now: Timestamp) {
-        let partial = std::mem::take(&mut self.partial[stream as usize]);
+        let mut partial = std::mem::take(&mut self.partial[stream as usize]);
         if !partial.is_empty() {
-            let mut out = Vec::new();
-            render(&mut out, stream, b'P', &partial, now);
-            self.append(&out);
-        }
-    }
-
-    fn append(&mut self, bytes: &[u8]) {
-        if let Some(file) = &mut self.file {
-            let _ = file.write_all(bytes);
+            let mut batch = Batch::new(self.file.as_ref(), stream, now, partial.len());
+            batch.push(b'P', &mut partial, &[]);
+            batch.write();
         }
     }
 }
 
-fn render(out: &mut Vec<u8>, stream: Stream, tag: u8, text: &[u8], now: Timestamp) {
-    let _ = write!(out, "{now:.9} {} {} ", stream.name(), tag as char);
-    out.extend_from_slice(text);
-    out.push(b'\n');
+/// The entries for one read, which share a timestamp.
+struct Batch<'a> {
+    file: Option<&'a File>,
+    /// The timestamp, the stream and a space.
+    prefix: String,
+    entries: Vec<u8>,
+}
+
+impl<'a> Batch<'a> {
+    fn new(file: Option<&'a File>, stream: Stream, now: Timestamp, output_bytes: usize) -> Self {
+        let entries = Vec::with_capacity((2 * output_bytes + PREFIX_BYTES).min(BATCH_BYTES_MAX));
+        Self { file, prefix: format!("{now:.9} {} ", stream.name()), entries }
+    }
+
+    /// Adds partial entries until `partial` and the rest of `text`, which it returns, fit into one.
+    fn split_long<'t>(&mut self, partial: &mut Vec<u8>, mut text: &'t [u8]) -> &'t [u8] {
+        while partial.len() + text.len() > PART_BYTES_MAX {
+            let (part, rest) = text.split_at(PART_BYTES_MAX - partial.len());
+            self.push(b'P', partial, part);
+            text = rest;
+        }
+        text
+    }
+
+    /// Adds an entry with `partial`, which it empties, and `text`.
+    fn push(&mut self, tag: u8, partial: &mut Vec<u8>, text: &[u8]) {
+        if self.entries.len() + PREFIX_BYTES + partial.len() + text.len() >= BATCH_BYTES_MAX {
+            self.write();
+        }
+        self.entries.extend_from_slice(self.prefix.as_bytes());
+        self.entries.push(tag);
+        self.entries.push(b' ');
+        if !partial.is_empty() {
+            self.entries.append(partial);
+        }
+        self.entries.extend_from_slice(text);
+        self.entries.push(b'\n');
+    }
+
+    fn write(&mut self) {
+        if let Some(mut file) = self.file {
+            let _ = file.write_all(&self.entries);
+        }
+        self.entries.clear();
+    }
 }
 
 #[cfg(test)]
@@ -127,6 +157,33 @@ mod tests {
         let path = dir.path().join("0.log");
         std::os::unix::net::UnixListener::bind(&path).unwrap();
         assert_eq!(Log::open(path.to_str().unwrap()).unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
+    }
+
+    #[test]
+    fn entries_do_not_depend_on_how_the_output_is_read() {
+        let lengths =
+            [0, 1, 100, PART_BYTES_MAX - 1, PART_BYTES_MAX, PART_BYTES_MAX + 1, 2 * PART_BYTES_MAX, 200_000];
+        let prefix = "1970-01-01T00:00:00.000000000Z stderr";
+        let (mut output, mut expected) = (String::new(), String::new());
+        for length in lengths.into_iter().chain([0; 5000]) {
+            let line: String = ('a'..='w').cycle().take(length).collect();
+            output += &format!("{line}\n");
+            let mut rest = line.as_str();
+            while rest.len() > PART_BYTES_MAX {
+                expected += &format!("{prefix} P {}\n", &rest[..PART_BYTES_MAX]);
+                rest = &rest[PART_BYTES_MAX..];
+            }
+            expected += &format!("{prefix} F {rest}\n");
+        }
+        for read_bytes in [61, 4096, 65_536, usize::MAX] {
+            let dir = tempfile::tempdir().unwrap();
+            let path = dir.path().join("0.log");
+            let mut log = Log::open(path.to_str().unwrap()).unwrap();
+            for read in output.as_bytes().chunks(read_bytes) {
+                log.write(Stream::Stderr, read, Timestamp::UNIX_EPOCH);
+            }
+            assert!(std::fs::read_to_string(&path).unwrap() == expected, "{read_bytes}");
+        }
     }
 
     #[test]
