@@ -70,6 +70,7 @@ pub struct ApiServer {
     /// Connections to kubelets for resource metrics.
     pub(crate) scraper: crate::tunnel::scrape::Scraper,
     pub(crate) tunnels: crate::tunnel::reverse::Tunnels,
+    pub(crate) kubelet_port: isopod_streaming::InProcessPort,
     pub(crate) version_change: crate::cluster_version::change::VersionChange,
     allocator: Allocator,
     pub(crate) shutdown: CancellationToken,
@@ -151,6 +152,7 @@ impl ApiServer {
                 usage: crate::usage::Spans::default(),
                 scraper: crate::tunnel::scrape::Scraper::default(),
                 tunnels: crate::tunnel::reverse::Tunnels::default(),
+                kubelet_port: isopod_streaming::InProcessPort::default(),
                 version_change: crate::cluster_version::change::VersionChange::default(),
                 draining: shutdown.child_token(),
                 termination: Termination::new(

@@ -260,7 +260,7 @@ pub(crate) async fn start_node_with(
         client: client.clone(),
         runtime: services.clone(),
         images: services.clone(),
-        streaming: services,
+        streaming: services.streaming_server(),
         clock: Arc::new(SystemClock),
         on_pod_cidr,
         validate_pod: isopod_apiserver::validate_pod,
@@ -388,8 +388,11 @@ pub(crate) async fn start(
     let client = plane.kubelet_client(&config.node_name);
     node.offer_metrics(&config.kube_proxy, client.clone(), plane.readers.node.clone(), shutdown)?;
     let own_client = client.clone();
+    let kubelet =
+        isopod_kubelet::Config { in_process_port: Some(plane.api.kubelet_port()), ..kubelet_config(&node)? };
+    let informers = plane.readers.node.clone();
     let network =
-        start_node(node, Some(dns.local()), client, plane.readers.node.clone(), &mut plane.parts, shutdown)
+        start_node_with(node, kubelet, Some(dns.local()), client, informers, &mut plane.parts, shutdown)
             .await?;
     label_control_plane(plane.admin_client(), &config.node_name, &mut plane.parts, shutdown);
     network.follow_service_cidrs(&plane.readers.node, shutdown);

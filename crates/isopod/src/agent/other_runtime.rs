@@ -9,7 +9,7 @@ use super::Node;
 use crate::flags::RuntimeEndpoints;
 use anyhow::{Context, Result, bail};
 use isopod_client::SystemClock;
-use isopod_cri::{TcpDial, grpc};
+use isopod_cri::grpc;
 use isopod_installation::node::{ENDPOINT_FILE, external_runtime, shim_pids};
 use isopod_runtime::Runtime;
 use std::path::PathBuf;
@@ -64,7 +64,7 @@ pub(crate) fn start_on(
         client,
         images: Arc::new(images.unwrap_or_else(|| runtime.clone())),
         runtime: Arc::new(runtime),
-        streaming: Arc::new(TcpDial),
+        streaming: None,
         clock: Arc::new(SystemClock),
         on_pod_cidr: Arc::new(|_| {}),
         validate_pod: isopod_apiserver::validate_pod,

@@ -99,6 +99,8 @@ pub struct Config {
     pub external_ips: Vec<IpAddr>,
     /// Receives the source address of each request that an API server has authenticated, unless it is full.
     pub api_server_addresses: Option<tokio::sync::mpsc::Sender<IpAddr>>,
+    /// Where the HTTPS server is offered to an API server in this process.
+    pub in_process_port: Option<isopod_streaming::InProcessPort>,
     /// What other nodes get below `/isopod/images/`: this node's images.
     pub peer_images: Option<std::sync::Arc<dyn isopod_http_connection::mounted::Handler>>,
     /// What the API server gets below `/isopod/responses/`: the counts of this node's ingress.
@@ -280,6 +282,7 @@ impl Config {
             node_ips: vec![node_ip],
             external_ips: Vec::new(),
             api_server_addresses: None,
+            in_process_port: None,
             peer_images: None,
             ingress_responses: None,
             usage_history: false,

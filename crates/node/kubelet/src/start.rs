@@ -15,8 +15,9 @@ use isopod_api::view::View;
 use isopod_api::view::core::{Node, Pod, Service};
 use isopod_client::{Change, Clock, Informer, Informers, Scope};
 use isopod_component_server::plain;
-use isopod_cri::{ImageService, RuntimeService, StreamingDial, v1};
+use isopod_cri::{ImageService, RuntimeService, v1};
 use isopod_plugin_api::registration;
+use isopod_streaming::StreamingServer;
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
@@ -50,8 +51,8 @@ pub struct Dependencies {
     pub runtime: Arc<dyn RuntimeService>,
     /// The CRI image service.
     pub images: Arc<dyn ImageService>,
-    /// Dials the runtime's streaming server.
-    pub streaming: Arc<dyn StreamingDial>,
+    /// The streaming server of a runtime in this process. Another runtime's is dialed at the URLs that it returns.
+    pub streaming: Option<StreamingServer>,
     /// The wall clock.
     pub clock: Arc<dyn Clock>,
     /// Receives the node's pod CIDRs.

@@ -6,6 +6,7 @@
 
 mod apparmor;
 mod attributes;
+mod busy_pipe;
 mod cdi;
 pub mod cgroup;
 mod checkpoint;

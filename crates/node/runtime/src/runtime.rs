@@ -208,6 +208,11 @@ impl Runtime {
         self.inner.launcher.release();
     }
 
+    /// The server to which a kubelet in this process hands over its clients' connections.
+    pub fn streaming_server(&self) -> Option<StreamingServer> {
+        self.inner.streaming.get().cloned()
+    }
+
     /// Serves exec, attach and port-forward to out-of-process kubelets until `shutdown` completes. `listener` must be
     /// on loopback and match `streaming_url`.
     pub async fn serve_streaming(

@@ -6,34 +6,34 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use async_trait::async_trait;
 use futures::future::OptionFuture;
-use isopod_cri::{BoxedIo, Error as CriError, StreamingDial};
+use isopod_cri::Error as CriError;
 use isopod_streaming::{
-    Backend, BackendFuture, Command, Error as StreamError, Input, Output, PortStream, Session, Streams,
-    TerminalSize,
+    Backend, BackendFuture, Command, Error as StreamError, Input, Output, PortStream, ReadBuffer, Session,
+    Streams, TerminalSize,
 };
 use nix::fcntl::OFlag;
 use nix::libc;
 use nix::unistd::pipe2;
 use tokio::io::unix::AsyncFd;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::net::unix::pipe::{Receiver, Sender};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
+use crate::busy_pipe::BusyPipe;
 use crate::client::Replies;
 use crate::error::{Context, Error};
 use crate::processes::output_pipe;
-use crate::runtime::{Inner, Runtime};
+use crate::runtime::Inner;
 use crate::shim::protocol::{Exec, Streams as Wanted};
 
 /// Output that stays silent this long after the process exited is held open by its children.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// A port in a local pod accepts immediately or not at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes copied at a time.
-const CHUNK_BYTES: usize = 32 * 1024;
+/// Bytes read from a terminal at a time, which is all that the kernel has ready.
+const TERMINAL_READ_BYTES: usize = 4096;
 
 /// The runtime as the streaming server sees it. Weak, since the runtime holds the server.
 pub(crate) struct Processes(pub(crate) Weak<Inner>);
@@ -69,13 +69,6 @@ impl Backend for Processes {
             let stream = self.inner()?.connect(sandbox, port).await.map_err(failed)?;
             Ok(Box::new(stream) as Box<dyn PortStream>)
         })
-    }
-}
-
-#[async_trait]
-impl StreamingDial for Runtime {
-    async fn dial(&self, _url: &str) -> Result<BoxedIo, CriError> {
-        Ok(Box::new(self.inner.streaming()?.dial()))
     }
 }
 
@@ -128,11 +121,12 @@ impl Terminal {
     ) {
         let input = async {
             let Some(mut stdin) = stdin else { return };
-            let mut buffer = vec![0; CHUNK_BYTES];
-            while let Ok(n @ 1..) = stdin.read(&mut buffer).await {
-                if self.write_all(&buffer[..n]).await.is_err() {
+            while let Ok(bytes @ [_, ..]) = stdin.fill_buf().await {
+                let length = bytes.len();
+                if self.write_all(bytes).await.is_err() {
                     return;
                 }
+                stdin.consume(length);
             }
             input_ended.cancel();
         };
@@ -149,9 +143,10 @@ impl Terminal {
 /// process wrote.
 async fn copy_out(mut from: Receiver, to: Option<Output>, exited: &CancellationToken) {
     let Some(mut to) = to else { return };
-    let mut buffer = vec![0; CHUNK_BYTES];
-    while let Some(Ok(n)) = within_drain(exited, from.read(&mut buffer)).await {
-        if n == 0 || to.write_all(&buffer[..n]).await.is_err() {
+    let (mut buffer, mut busy) = (ReadBuffer::for_frames(), BusyPipe::default());
+    while let Some(Ok(bytes @ [_, ..])) = within_drain(exited, busy.wait_for(buffer.read(&mut from))).await {
+        busy.moved(&from, bytes.len());
+        if to.write_all(bytes).await.is_err() {
             break;
         }
     }
@@ -173,8 +168,12 @@ async fn within_drain<T>(ended: &CancellationToken, work: impl Future<Output = T
 
 /// Copies input until it ends; the pipe is closed then.
 async fn copy_in(from: Option<Input>, to: Option<Sender>) {
-    if let (Some(mut from), Some(mut to)) = (from, to) {
-        let _ = tokio::io::copy(&mut from, &mut to).await;
+    let (Some(mut from), Some(mut to)) = (from, to) else { return };
+    let mut busy = BusyPipe::default();
+    while let Ok(bytes @ [_, ..]) = busy.wait_for(from.fill_buf()).await {
+        let Ok(written) = to.write(bytes).await else { return };
+        from.consume(written);
+        busy.moved(&to, written);
     }
 }
 
@@ -261,7 +260,7 @@ impl Inner {
         let exited = CancellationToken::new();
         let output = async {
             let Some(mut stdout) = streams.stdout else { return };
-            let mut buffer = vec![0; CHUNK_BYTES];
+            let mut buffer = vec![0; TERMINAL_READ_BYTES];
             while let Some(n) = within_drain(&exited, terminal.read(&mut buffer)).await {
                 if n == 0 || stdout.write_all(&buffer[..n]).await.is_err() {
                     break;
@@ -388,6 +387,8 @@ fn reason(error: &std::io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use std::io::Write;
+
+    use tokio::io::AsyncReadExt;
 
     use super::*;
 

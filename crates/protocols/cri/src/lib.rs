@@ -9,14 +9,12 @@ pub mod grpc;
 mod network;
 mod reference;
 mod service;
-mod streaming;
 pub mod v1;
 
 pub use error::{Code, Error};
 pub use network::{HostPort, NoPodNetwork, PodNetwork, PodNetworkRequest};
 pub use reference::{Reference, ReferenceError};
 pub use service::{EventStream, ImageService, RuntimeService};
-pub use streaming::{BoxedIo, Io, StreamingDial, TcpDial};
 
 /// Key in the verbose status of isopod's runtime whose value is the reason why user namespaces are unsupported. CRI
 /// itself only reports that they are.

@@ -101,6 +101,12 @@ impl Proxy {
 }
 
 impl Egress {
+    /// Through an HTTP CONNECT proxy at a Unix socket.
+    #[cfg(test)]
+    pub(crate) fn through_socket(path: &str) -> Self {
+        Self(DialMode::HttpConnect(Arc::new(Proxy::Socket(path.into()))))
+    }
+
     /// Whether no egress selector applies.
     pub(crate) fn is_direct(&self) -> bool {
         matches!(self.0, DialMode::Direct)

@@ -103,7 +103,7 @@ async fn job_owner(server: &ApiServer, pod: &Value) -> Option<Value> {
 }
 
 async fn relay(server: &ApiServer, node: &str, uri: &str, content_type: &'static str) -> HandlerResult {
-    let body = kubelet::get(&server.kubelet(node).await?, uri).await?;
+    let body = kubelet::get(server, &server.kubelet(node).await?, uri).await?;
     Ok(respond::with_body(200, content_type, body))
 }
 

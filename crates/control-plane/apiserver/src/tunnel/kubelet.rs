@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use http::{Request, StatusCode, header};
+use http::{Request, Response, StatusCode, header};
 use hyper::upgrade::OnUpgrade;
 use isopod_api::field::{Error, Path};
 use isopod_api::names::url_encode;
@@ -13,10 +13,12 @@ use isopod_api::view::core::{Node, NodeAddress, Pod, PodExecOptions, PodPortForw
 use isopod_api::view::{Str, View};
 use isopod_api::well_known::FAKE_NODE;
 use isopod_api::{Value, json};
+use isopod_streaming::Handover;
 use rustls::pki_types::ServerName;
 
 use super::{
-    Backend, connect, dial_error, error_text, forwarded_headers, no_body, stream_body, upgrade, wants_upgrade,
+    Backend, BackendBody, connect, dial_error, error_text, forwarded_headers, no_body, relay, stream_body,
+    switched, upgrade, wants_upgrade,
 };
 use crate::body::Body;
 use crate::context::Ctx;
@@ -157,7 +159,11 @@ pub(crate) async fn serve(
     let query = query(ctx, sub, &options);
     let uri = if query.is_empty() { path } else { format!("{path}?{query}") };
     let backend = server.kubelet(node).await?;
-    if sub == "log" { log(ctx, &backend, &uri).await } else { stream(server, ctx, &backend, &uri).await }
+    if sub == "log" {
+        log(server, ctx, &backend, &uri).await
+    } else {
+        stream(server, ctx, &backend, &uri).await
+    }
 }
 
 /// The kubelet's query: its own names for the streams. `options` are those that admission returned.
@@ -230,17 +236,27 @@ pub(crate) fn check_log_options(ctx: &Ctx) -> Result<(), Status> {
     }
 }
 
-async fn log(ctx: &Ctx, backend: &Backend, uri: &str) -> HandlerResult {
-    websocket::accept(ctx, Source::Log, respond::with_body(200, "text/plain", get(backend, uri).await?))
+async fn log(server: &ApiServer, ctx: &Ctx, backend: &Backend, uri: &str) -> HandlerResult {
+    websocket::accept(
+        ctx,
+        Source::Log,
+        respond::with_body(200, "text/plain", get(server, backend, uri).await?),
+    )
 }
 
 /// The body of a kubelet's response, or its error as a `Status`.
-pub(crate) async fn get(backend: &Backend, uri: &str) -> Result<Body, Status> {
+pub(crate) async fn get(server: &ApiServer, backend: &Backend, uri: &str) -> Result<Body, Status> {
     let request = Request::get(uri).header(header::HOST, backend.address.to_string()).body(no_body());
     let request = request.map_err(Status::internal)?;
-    let answer = backend.send(request).await.map_err(|e| {
-        Status::failure(500, Reason::Unknown, format!("Get \"https://{}{uri}\": {e}", backend.address))
-    })?;
+    let failed =
+        |e| Status::failure(500, Reason::Unknown, format!("Get \"https://{}{uri}\": {e}", backend.address));
+    match backend.in_process(&server.kubelet_port).await.map_err(failed)? {
+        Some(kubelet) => body_or_status(kubelet.respond(request.into_parts().0).await).await,
+        None => body_or_status(backend.send(request).await.map_err(failed)?).await,
+    }
+}
+
+async fn body_or_status(answer: Response<impl BackendBody>) -> Result<Body, Status> {
     let status = answer.status();
     let body = answer.into_body();
     if status == StatusCode::OK {
@@ -268,7 +284,17 @@ async fn stream(server: &Arc<ApiServer>, ctx: &Ctx, backend: &Backend, uri: &str
     *request.headers_mut() = forwarded_headers(&ctx.parts.headers, identity, true);
     let host = backend.address.to_string().parse().map_err(|_| dial_error("bad address"))?;
     request.headers_mut().insert(header::HOST, host);
-    upgrade(backend, request, client, server.shutdown().clone(), ctx.stream_guard()).await
+    let (shutdown, guard) = (server.shutdown().clone(), ctx.stream_guard());
+    let Some(kubelet) = backend.in_process(&server.kubelet_port).await.map_err(dial_error)? else {
+        return upgrade(backend, request, client, shutdown, guard).await;
+    };
+    request.extensions_mut().insert(Handover::new(client).holding(guard).until(shutdown));
+    let answer = kubelet.respond(request.into_parts().0).await;
+    Ok(if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+        switched(answer.headers())
+    } else {
+        relay(answer)
+    })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 mod connect;
 mod error;
+mod in_process;
 pub(crate) mod kubelet;
 pub(crate) mod nodes;
 pub(crate) mod proxy;
@@ -24,12 +25,12 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;
-use hyper_util::rt::TokioIo;
 use isopod_api::status::Reason;
 use isopod_api::status::Status;
 use isopod_connections::dial;
 use isopod_connections::liveness::dispatch::{self, GuardedSender};
 use isopod_http_connection::client::{declare_empty_body, handshake};
+use isopod_streaming::Handover;
 use rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
@@ -54,6 +55,16 @@ const HOP_BY_HOP: &[&str] = &[
     "transfer-encoding",
     "upgrade",
 ];
+
+/// The body of a backend's response, from a connection or from this process.
+pub(crate) trait BackendBody:
+    http_body::Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + Unpin + 'static
+{
+}
+impl<B: http_body::Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + Unpin + 'static> BackendBody
+    for B
+{
+}
 
 /// A proxy target and how to reach it.
 pub(crate) struct Backend {
@@ -175,19 +186,16 @@ pub(crate) async fn upgrade(
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(relay(answer));
     }
-    let upstream = hyper::upgrade::on(&mut answer);
+    Handover::new(client).holding(guard).until(shutdown).pipe_to(hyper::upgrade::on(&mut answer));
+    Ok(switched(answer.headers()))
+}
+
+/// The 101 response with a backend's headers.
+fn switched(headers: &HeaderMap) -> Response<Body> {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    *response.headers_mut() = answer.headers().clone();
-    tokio::spawn(async move {
-        let _guard = guard;
-        let (Ok(client), Ok(upstream)) = tokio::join!(client, upstream) else { return };
-        tokio::select! {
-            () = isopod_streaming::pipe(TokioIo::new(client), TokioIo::new(upstream)) => {}
-            () = shutdown.cancelled() => {}
-        }
-    });
-    Ok(response)
+    *response.headers_mut() = headers.clone();
+    response
 }
 
 /// The failure to reach a backend, as upstream words it.
@@ -196,7 +204,7 @@ pub(crate) fn dial_error(error: impl std::fmt::Display) -> Status {
 }
 
 /// Relays a response unchanged.
-pub(crate) fn relay(answer: Response<Incoming>) -> Response<Body> {
+pub(crate) fn relay(answer: Response<impl BackendBody>) -> Response<Body> {
     let (parts, body) = answer.into_parts();
     let mut response = Response::new(stream_body(body));
     *response.status_mut() = parts.status;
@@ -219,12 +227,12 @@ fn returned_headers(headers: &HeaderMap) -> HeaderMap {
     out
 }
 
-fn stream_body(body: Incoming) -> Body {
+fn stream_body(body: impl BackendBody) -> Body {
     Body::stream(pieces(body))
 }
 
 /// The bytes of a body as they come.
-fn pieces(body: Incoming) -> impl futures::Stream<Item = Result<Bytes, BoxError>> {
+fn pieces(body: impl BackendBody) -> impl futures::Stream<Item = Result<Bytes, BoxError>> {
     futures::stream::unfold(body, |mut body| async move {
         loop {
             match body.frame().await? {
@@ -233,14 +241,14 @@ fn pieces(body: Incoming) -> impl futures::Stream<Item = Result<Bytes, BoxError>
                         return Some((Ok(data), body));
                     }
                 }
-                Err(error) => return Some((Err(BoxError::from(error)), body)),
+                Err(error) => return Some((Err(error.into()), body)),
             }
         }
     })
 }
 
 /// The start of a backend's error text.
-async fn error_text(body: Incoming) -> String {
+async fn error_text(body: impl BackendBody) -> String {
     let limited = http_body_util::Limited::new(body, ERROR_BYTES_MAX);
     match limited.collect().await {
         Ok(collected) => String::from_utf8_lossy(&collected.to_bytes()).trim().to_owned(),

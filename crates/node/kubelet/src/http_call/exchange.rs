@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use isopod_api::view::core::HTTPHeader;
-use isopod_cri::BoxedIo;
+use isopod_http_connection::client::Stream;
 use tokio::time::{Instant, timeout_at};
 use url::Url;
 
@@ -119,7 +119,7 @@ impl HttpRequest<'_> {
 }
 
 async fn over(
-    stream: BoxedIo,
+    stream: Box<dyn Stream>,
     request: Request<Empty<Bytes>>,
 ) -> Result<(Response<Incoming>, AbortOnDrop), Failure> {
     let failed = |e: hyper::Error| Failure::Unanswered(e.to_string());
@@ -130,7 +130,7 @@ async fn over(
 }
 
 async fn over_http2(
-    stream: BoxedIo,
+    stream: Box<dyn Stream>,
     mut request: Request<Empty<Bytes>>,
     host: &str,
 ) -> Result<(Response<Incoming>, AbortOnDrop), Failure> {

@@ -43,8 +43,9 @@ impl<'a> Line<'a> {
             let partial = text.pop_if(|last| *last == b'\n').is_none();
             return Some(Self { time: time.into(), stderr: stream == "stderr", partial, text: text.into() });
         }
-        let mut parts = line.splitn(4, |b| *b == b' ');
-        let time = std::str::from_utf8(parts.next()?).ok()?;
+        let (time, rest) = line.split_at(memchr::memchr(b' ', line)?);
+        let time = std::str::from_utf8(time).ok()?;
+        let mut parts = rest[1..].splitn(3, |b| *b == b' ');
         let stderr = match parts.next()? {
             b"stdout" => false,
             b"stderr" => true,

@@ -96,13 +96,16 @@ impl Reader {
 
     /// Reads to EOF. Returns false once the client has reached its limit or disconnected.
     async fn drain(&mut self, out: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<bool> {
-        let mut buffer = vec![0; CHUNK];
         loop {
-            let n = self.file.read(&mut buffer)?;
+            let kept = self.rest.len();
+            self.rest.resize(kept + CHUNK, 0);
+            let n = self.file.read(&mut self.rest[kept..])?;
+            self.rest.truncate(kept + n);
             if n == 0 {
+                // A followed log may be quiet for long.
+                self.rest.shrink_to_fit();
                 return Ok(self.left > 0);
             }
-            self.rest.extend_from_slice(&buffer[..n]);
             let text = self.whole_lines();
             if !text.is_empty() && out.send(Ok(Bytes::from(text))).await.is_err() {
                 return Ok(false);
@@ -124,18 +127,18 @@ impl Reader {
     }
 
     fn whole_lines(&mut self) -> Vec<u8> {
-        let mut text = Vec::new();
-        let mut from = 0;
-        let data = std::mem::take(&mut self.rest);
-        while let Some(n) = data[from..].iter().position(|b| *b == b'\n') {
-            self.line(&data[from..from + n], &mut text);
-            from += n + 1;
+        let mut data = std::mem::take(&mut self.rest);
+        let (mut text, mut from) = (Vec::with_capacity(data.len()), 0);
+        for end in memchr::memchr_iter(b'\n', &data) {
+            self.line(&data[from..end], &mut text);
+            from = end + 1;
         }
         if data.len() - from > LINE_MAX {
             self.line(&data[from..], &mut text);
             from = data.len();
         }
-        self.rest = data[from..].to_vec();
+        data.drain(..from);
+        self.rest = data;
         text
     }
 
@@ -272,6 +275,13 @@ mod tests {
         assert_eq!(stamped, "2026-01-02T00:00:02.000000000Z two\n2026-01-02T00:00:03.000000000Z three\n");
         let unfinished = format!("{LOG}2026-01-02T00:00:04Z stdout P done\n");
         assert_eq!(read(&unfinished, Options { tail: Some(1), ..Options::default() }).await, "done");
+    }
+
+    #[tokio::test]
+    async fn lines_that_span_reads_arrive_whole() {
+        let lines: Vec<String> = (0..CHUNK / 8).map(|n| format!("line {n}\n")).collect();
+        let log: String = lines.iter().map(|line| format!("2026-01-02T00:00:01Z stdout F {line}")).collect();
+        assert!(read(&log, Options::default()).await == lines.concat());
     }
 
     #[tokio::test]

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use isopod_client::Clock;
 use isopod_component_server::traces::Tracer;
-use isopod_cri::{RuntimeService, StreamingDial};
+use isopod_cri::RuntimeService;
+use isopod_streaming::StreamingServer;
 use tokio_util::sync::CancellationToken;
 
 use crate::cgroups::{Cgroups, Gauges};
@@ -28,7 +29,7 @@ pub(crate) struct Context {
     pub(crate) tracer: Tracer,
     pub(crate) runtime: Arc<dyn RuntimeService>,
     pub(crate) runtime_version: Arc<(String, String)>,
-    pub(crate) streaming: Arc<dyn StreamingDial>,
+    pub(crate) streaming: Option<StreamingServer>,
     pub(crate) pods: Arc<Pods>,
     pub(crate) cgroups: Arc<Cgroups>,
     pub(crate) stats: Arc<StatsContext>,

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
-use hyper::body::{Frame, Incoming};
+use hyper::body::Frame;
 use isopod_local_volume::{messages, pipe};
 
-use super::response::{Body, answer, json, plain};
+use super::response::{Body, RequestBody, answer, json, plain};
 use crate::volume_transfer;
 use crate::volume_transfer::Context;
 
@@ -36,7 +36,7 @@ pub(super) async fn serve(
     cx: &Arc<Context>,
     name: &str,
     operation: Option<&str>,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
 ) -> Response<Body> {
     try_serve(cx, name, operation, request).await.unwrap_or_else(|error| {
         let status = match error.kind() {
@@ -56,7 +56,7 @@ async fn try_serve(
     cx: &Arc<Context>,
     name: &str,
     operation: Option<&str>,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
 ) -> io::Result<Response<Body>> {
     let (head, body) = request.into_parts();
     let (headers, body) = (&head.headers, pipe::reader(body.into_data_stream()));

@@ -9,6 +9,7 @@ mod checkpoint;
 mod configz;
 mod container_logs;
 mod context;
+mod in_process;
 mod kept_logs;
 mod local_volumes;
 mod log_query;
@@ -32,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::{Method, Request, Response, StatusCode};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Either};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -47,6 +48,7 @@ use rustls_pki_types::CertificateDer;
 use tokio::io::AsyncBufReadExt as _;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::context::{Context, StatsContext};
@@ -55,7 +57,7 @@ use crate::Error;
 use crate::config::SystemLogs;
 use auth::Authenticator;
 use query::Query;
-use response::{Body, plain};
+use response::{Body, RequestBody, plain};
 use streaming::StreamGuard;
 
 /// The user in an API server's client certificate.
@@ -71,20 +73,26 @@ pub(crate) async fn run(cx: Arc<Context>, listener: TcpListener) -> Result<(), E
     let config =
         tls::server_config_with(tls.serving.clone(), &clients, &["h2", "http/1.1"], &cx.config.tls_options)
             .map_err(|e| Error::Tls(e.to_string()))?;
-    let acceptor = TlsAcceptor::from(config);
-    let auth = Arc::new(Authenticator::new(cx.client.clone(), tls.clients.clone()));
+    let server = Arc::new(Server {
+        cx: cx.clone(),
+        auth: Authenticator::new(cx.client.clone(), tls.clients.clone()),
+        acceptor: TlsAcceptor::from(config),
+        streams: KeyedLimit::new(cx.config.streams_per_user_max),
+    });
+    if let Some(port) = &cx.config.in_process_port {
+        port.bind(Arc::<Server>::downgrade(&server));
+    }
     let limit = ConnectionLimit::new("kubelet", cx.config.connections_max);
-    let streams = KeyedLimit::new(cx.config.streams_per_user_max);
     loop {
         let accepted = cx.shutdown.run_until_cancelled(limit.accept(&listener)).await;
         let Some((stream, peer, permit)) = accepted else { return Ok(()) };
-        let (cx, auth, acceptor, streams) = (cx.clone(), auth.clone(), acceptor.clone(), streams.clone());
+        let server = server.clone();
         tokio::spawn(async move {
-            let (shutdown, closing) = (cx.shutdown.clone(), CancellationToken::new());
+            let (shutdown, closing) = (server.cx.shutdown.clone(), CancellationToken::new());
             let activity = Activity::new(Some(permit), closing.clone());
-            let client = Arc::new(Client { peer, activity: activity.clone(), streams });
+            let client = Arc::new(Client { peer, activity: activity.clone() });
             tokio::select! {
-                () = connection(cx, auth, acceptor, stream, client, closing) => {}
+                () = connection(server, stream, client, closing) => {}
                 () = activity.supervise() => {}
                 () = shutdown.cancelled() => {}
             }
@@ -92,52 +100,42 @@ pub(crate) async fn run(cx: Arc<Context>, listener: TcpListener) -> Result<(), E
     }
 }
 
-/// The other end of a connection, and its limits.
-struct Client {
-    peer: SocketAddr,
-    activity: Activity,
+/// What all connections share.
+struct Server {
+    cx: Arc<Context>,
+    auth: Authenticator,
+    acceptor: TlsAcceptor,
     /// The streams of all users.
     streams: KeyedLimit<String>,
 }
 
+/// The other end of a connection, and its limits.
+struct Client {
+    peer: SocketAddr,
+    activity: Activity,
+}
+
 static HANDSHAKES: HandshakeLog = HandshakeLog::new("kubelet");
 
-async fn connection(
-    cx: Arc<Context>,
-    auth: Arc<Authenticator>,
-    acceptor: TlsAcceptor,
-    stream: TcpStream,
-    client: Arc<Client>,
-    closing: CancellationToken,
-) {
+async fn connection(server: Arc<Server>, stream: TcpStream, client: Arc<Client>, closing: CancellationToken) {
     let peer = client.peer;
     let _ = stream.set_nodelay(true);
     let stream = isopod_connections::liveness::MonitoredStream::new(stream);
-    let Ok(accepted) = tokio::time::timeout(HANDSHAKE, acceptor.accept(stream)).await else { return };
+    let Ok(accepted) = tokio::time::timeout(HANDSHAKE, server.acceptor.accept(stream)).await else { return };
     let Ok(mut stream) = accepted.inspect_err(|error| HANDSHAKES.failed(peer, error)) else { return };
     // hyper's header timeout starts only with the first byte.
     let Ok(Ok([_, ..])) = tokio::time::timeout(HEAD, stream.fill_buf()).await else { return };
-    let chain: Arc<Vec<CertificateDer<'static>>> = Arc::new(
-        stream
-            .get_ref()
-            .1
-            .peer_certificates()
-            .unwrap_or_default()
-            .iter()
-            .map(|c| c.clone().into_owned())
-            .collect(),
-    );
+    let chain = Arc::new(peer_chain(&stream));
     let service = service_fn(move |mut request: Request<Incoming>| {
         restore_target(&mut request);
-        let (cx, auth, chain, client) = (cx.clone(), auth.clone(), chain.clone(), client.clone());
+        let (server, chain, client) = (server.clone(), chain.clone(), client.clone());
         let active = client.activity.begin(request.version());
         async move {
             let is_head = request.method() == Method::HEAD;
-            let response =
-                isopod_files::blocking::future(
-                    async move { serve(&cx, &auth, &chain, &client, request).await },
-                )
-                .await;
+            let response = isopod_files::blocking::future(async move {
+                serve(&server, &chain, &client, request.map(Either::Left)).await
+            })
+            .await;
             let response = if is_head { without_body(response) } else { response };
             Ok::<_, Infallible>(response.map(|body| GuardedBody::new(body, active)))
         }
@@ -160,6 +158,10 @@ async fn connection(
     }
 }
 
+fn peer_chain<S>(stream: &TlsStream<S>) -> Vec<CertificateDer<'static>> {
+    stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()
+}
+
 /// The response to a HEAD request. hyper drops the body only for HTTP/1, and in HTTP/2 it is a protocol error.
 fn without_body(response: Response<Body>) -> Response<Body> {
     let (mut head, body) = response.into_parts();
@@ -170,11 +172,10 @@ fn without_body(response: Response<Body>) -> Response<Body> {
 }
 
 async fn serve(
-    cx: &Arc<Context>,
-    auth: &Authenticator,
+    Server { cx, auth, streams, .. }: &Server,
     chain: &[CertificateDer<'static>],
     client: &Client,
-    mut request: Request<Incoming>,
+    mut request: Request<RequestBody>,
 ) -> Response<Body> {
     let (path, peer) = (request.uri().path().to_owned(), client.peer);
     let user = match auth.authenticate(chain, request.headers(), cx.clock.now()).await {
@@ -207,9 +208,9 @@ async fn serve(
     let mut permit = None;
     // The API server limits the streams of its own users.
     if is_stream(&path) && user.name != API_SERVER {
-        permit = client.streams.enter(user.name.clone()).map(Arc::new);
+        permit = streams.enter(user.name.clone()).map(Arc::new);
         if permit.is_none() {
-            return too_many_streams(&user.name, client.streams.max());
+            return too_many_streams(&user.name, streams.max());
         }
     }
     let guard = StreamGuard { _connection: client.activity.clone(), _stream: permit.clone() };
@@ -252,7 +253,7 @@ fn check_log_method(parts: &[&str], method: &Method) -> Option<Response<Body>> {
     Some(response)
 }
 
-async fn route(cx: &Arc<Context>, path: &str, request: Request<Incoming>) -> Response<Body> {
+async fn route(cx: &Arc<Context>, path: &str, request: Request<RequestBody>) -> Response<Body> {
     let parts: Vec<&str> = path.split('/').filter(|p| !p.is_empty()).collect();
     let get = request.method() == Method::GET || request.method() == Method::HEAD;
     if let Some(refusal) = check_log_method(&parts, request.method()) {
@@ -320,7 +321,7 @@ async fn route(cx: &Arc<Context>, path: &str, request: Request<Incoming>) -> Res
 }
 
 /// Serves the paths below `/isopod/`, which upstream does not have.
-async fn route_own(cx: &Arc<Context>, parts: &[&str], request: Request<Incoming>) -> Response<Body> {
+async fn route_own(cx: &Arc<Context>, parts: &[&str], request: Request<RequestBody>) -> Response<Body> {
     let query = Query::of(&request);
     match (parts, &cx.config.ingress_responses) {
         (["logs" | "sockets", ..], _) if !cx.config.enable_debugging_handlers => {
@@ -337,7 +338,7 @@ async fn route_own(cx: &Arc<Context>, parts: &[&str], request: Request<Incoming>
 }
 
 /// Serves the paths that all components have.
-fn introspect(cx: &Context, path: &str, request: &Request<Incoming>) -> Response<Body> {
+fn introspect(cx: &Context, path: &str, request: &Request<RequestBody>) -> Response<Body> {
     let accept = request.headers().get(http::header::ACCEPT).and_then(|value| value.to_str().ok());
     match isopod_component_server::introspect(
         Target::Kubelet,

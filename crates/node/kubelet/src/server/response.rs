@@ -1,11 +1,15 @@
-//! Responses of the kubelet's server.
+//! Bodies and responses of the kubelet's server.
 
 use std::io;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Either, Empty, Full};
+use hyper::body::Incoming;
+
+/// The body of a request, which is empty for a call within the process.
+pub(crate) type RequestBody = Either<Incoming, Empty<Bytes>>;
 
 /// The body type of all responses.
 pub(crate) type Body = BoxBody<Bytes, io::Error>;

@@ -1,8 +1,8 @@
 //! `exec`, `attach`, `portForward` and `run`.
 //!
-//! The kubelet does not implement the streaming protocols. It gets a URL from the runtime, forwards the client's
-//! upgrade request, and after a 101 copies bytes in both directions. Any other response is relayed unchanged, and the
-//! connection to the runtime is not reused.
+//! The kubelet does not implement the streaming protocols. It gets a URL from the runtime and forwards the client's
+//! upgrade request. After a 101, the built-in runtime takes over the client's connection, and for another one bytes are
+//! copied in both directions. Any other response is relayed unchanged, and the connection to the runtime is not reused.
 
 use std::sync::Arc;
 
@@ -15,10 +15,12 @@ use hyper_util::rt::TokioIo;
 use isopod_connections::limits::{Activity, KeyedPermit};
 use isopod_cri::v1;
 use isopod_kubelet_core::observed::ContainerState;
+use isopod_streaming::Handover;
+use tokio::net::TcpStream;
 
 use super::Context;
 use super::query::Query;
-use super::response::{Body, plain};
+use super::response::{Body, RequestBody, answer, plain};
 
 /// Why the `port` parameters of a port-forward request are invalid.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,8 +40,10 @@ enum ProxyError {
     InvalidUrl(#[from] http::uri::InvalidUri),
     #[error("runtime: {0}")]
     Request(#[from] hyper::Error),
-    #[error(transparent)]
-    Dial(#[from] isopod_cri::Error),
+    #[error("streaming URL: only http with a host is supported")]
+    UnsupportedUrl,
+    #[error("connect to {authority}: {source}")]
+    Dial { authority: http::uri::Authority, source: std::io::Error },
     #[error(transparent)]
     BuildMessage(http::Error),
     #[error(transparent)]
@@ -83,7 +87,7 @@ pub(super) async fn container(
     what: &str,
     path: PodPath<'_>,
     container: &str,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
 ) -> Response<Body> {
     let container_id = match find(cx, path, container) {
         Ok(id) => id,
@@ -114,7 +118,7 @@ pub(super) async fn container(
 pub(super) async fn port_forward(
     cx: &Arc<Context>,
     path: PodPath<'_>,
-    request: Request<Incoming>,
+    request: Request<RequestBody>,
 ) -> Response<Body> {
     let Some(pod) = cx.pods.find(path.0, path.1, path.2) else {
         return plain(StatusCode::NOT_FOUND, "pod does not exist");
@@ -172,7 +176,7 @@ pub(super) async fn run(
         Ok(a) if a.exit_code == 0 => {
             let mut out = a.stdout;
             out.extend_from_slice(&a.stderr);
-            super::response::answer(StatusCode::OK, "text/plain; charset=utf-8", out.into())
+            answer(StatusCode::OK, "text/plain; charset=utf-8", out.into())
         }
         Ok(a) => {
             let text = format!("command exited with {}: {}", a.exit_code, crate::hooks::output(&a));
@@ -191,7 +195,7 @@ fn upgrade_headers(headers: &HeaderMap) -> impl Iterator<Item = (&HeaderName, &h
     })
 }
 
-async fn tunnel(cx: &Arc<Context>, url: &str, mut request: Request<Incoming>) -> Response<Body> {
+async fn tunnel(cx: &Arc<Context>, url: &str, mut request: Request<RequestBody>) -> Response<Body> {
     match try_tunnel(cx, url, &mut request).await {
         Ok(answer) => answer,
         Err(error) => {
@@ -204,18 +208,9 @@ async fn tunnel(cx: &Arc<Context>, url: &str, mut request: Request<Incoming>) ->
 async fn try_tunnel(
     cx: &Arc<Context>,
     url: &str,
-    request: &mut Request<Incoming>,
+    request: &mut Request<RequestBody>,
 ) -> Result<Response<Body>, ProxyError> {
     let uri: Uri = url.parse()?;
-    let io = cx.streaming.dial(url).await?;
-    let (sender, connection) = http1::handshake(TokioIo::new(io)).await?;
-    let (mut sender, connection) =
-        isopod_connections::liveness::dispatch::guard(sender, connection.with_upgrades());
-    tokio::spawn(async move {
-        if let Err(error) = connection.await {
-            tracing::debug!(%error, "streaming connection to the container runtime failed");
-        }
-    });
     let mut onward = Request::builder()
         .method(request.method().clone())
         .uri(uri.path_and_query().map_or("/", |p| p.as_str()))
@@ -223,35 +218,55 @@ async fn try_tunnel(
     for (name, value) in upgrade_headers(request.headers()) {
         onward = onward.header(name, value);
     }
-    let onward = onward.body(Empty::<Bytes>::new()).map_err(ProxyError::BuildMessage)?;
-    let mut response = sender.send_request(onward).await?;
+    let onward = onward.body(()).map_err(ProxyError::BuildMessage)?;
+    let guard = request.extensions_mut().remove::<StreamGuard>();
+    let client = Handover::take(request).holding(guard).until(cx.shutdown.clone());
+    if let Some(server) = &cx.streaming {
+        let (head, body) = server.respond(&onward, client).into_parts();
+        return match head.status {
+            StatusCode::SWITCHING_PROTOCOLS => switched(&head.headers),
+            status => Ok(answer(status, "text/plain", body)),
+        };
+    }
+    let (sender, connection) = http1::handshake(TokioIo::new(dial(&uri).await?)).await?;
+    let (mut sender, connection) =
+        isopod_connections::liveness::dispatch::guard(sender, connection.with_upgrades());
+    tokio::spawn(async move {
+        if let Err(error) = connection.await {
+            tracing::debug!(%error, "streaming connection to the container runtime failed");
+        }
+    });
+    let mut response = sender.send_request(onward.map(|()| Empty::<Bytes>::new())).await?;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return short_answer(response).await;
     }
-    let theirs = hyper::upgrade::on(&mut response);
-    let guard = request.extensions_mut().remove::<StreamGuard>();
-    let ours = hyper::upgrade::on(request);
-    let shutdown = cx.shutdown.clone();
-    tokio::spawn(async move {
-        let _guard = guard;
-        let (Ok(theirs), Ok(ours)) = tokio::join!(theirs, ours) else { return };
-        tokio::select! {
-            () = isopod_streaming::pipe(TokioIo::new(ours), TokioIo::new(theirs)) => {}
-            () = shutdown.cancelled() => {}
-        }
-    });
-    let mut answer = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
-    for (name, value) in upgrade_headers(response.headers()) {
-        answer = answer.header(name, value);
+    client.pipe_to(hyper::upgrade::on(&mut response));
+    switched(response.headers())
+}
+
+/// Connects to the streaming server of a runtime in another process.
+async fn dial(uri: &Uri) -> Result<TcpStream, ProxyError> {
+    let authority =
+        uri.authority().filter(|_| uri.scheme_str() == Some("http")).ok_or(ProxyError::UnsupportedUrl)?;
+    let host = authority.host().trim_start_matches('[').trim_end_matches(']');
+    let dialed = isopod_connections::dial::tcp((host, authority.port_u16().unwrap_or(80))).await;
+    dialed.map_err(|source| ProxyError::Dial { authority: authority.clone(), source })
+}
+
+/// The 101 response with the runtime's choice of protocol.
+fn switched(headers: &HeaderMap) -> Result<Response<Body>, ProxyError> {
+    let mut response = Response::builder().status(StatusCode::SWITCHING_PROTOCOLS);
+    for (name, value) in upgrade_headers(headers) {
+        response = response.header(name, value);
     }
-    answer.body(Empty::new().map_err(|never| match never {}).boxed()).map_err(ProxyError::BuildMessage)
+    response.body(Body::default()).map_err(ProxyError::BuildMessage)
 }
 
 async fn short_answer(response: Response<Incoming>) -> Result<Response<Body>, ProxyError> {
     let (head, body) = response.into_parts();
     let body = Limited::new(body, ANSWER_MAX).collect().await.map_err(ProxyError::ReadResponse)?.to_bytes();
     let kind = head.headers.get(header::CONTENT_TYPE).and_then(|v| v.to_str().ok()).unwrap_or("text/plain");
-    Ok(super::response::answer(head.status, kind, body))
+    Ok(answer(head.status, kind, body))
 }
 
 #[cfg(test)]

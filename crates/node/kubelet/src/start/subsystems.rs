@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use isopod_cri::StreamingDial;
+use isopod_streaming::StreamingServer;
 
 use crate::cgroups::Gauges;
 use crate::kubelet::Kubelet;
@@ -95,7 +95,7 @@ pub(super) fn log_rotation(k: &Kubelet) -> Arc<rotate::Context> {
 
 pub(super) fn server(
     k: &Kubelet,
-    streaming: Arc<dyn StreamingDial>,
+    streaming: Option<StreamingServer>,
     gauges: Arc<Gauges>,
 ) -> Arc<server::Context> {
     Arc::new(server::Context {

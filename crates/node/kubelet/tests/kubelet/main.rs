@@ -27,7 +27,6 @@ use isopod_api::identity::UserInfo;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::authn::ServiceAccountTokens;
 use isopod_client::{Clock, SystemClock};
-use isopod_cri::TcpDial;
 use isopod_kubelet::cpuset::CpuSet;
 use isopod_kubelet::numa::hints::Policy;
 use isopod_kubelet::numa::processors::Options;
@@ -131,7 +130,7 @@ impl Node {
             client: stale_view::with_fault(api.in_process(identity), fault),
             runtime: fake.clone(),
             images: fake.clone(),
-            streaming: Arc::new(TcpDial),
+            streaming: None,
             clock: Arc::new(SkewedClock),
             on_pod_cidr: Arc::new(|_| {}),
             validate_pod: isopod_apiserver::validate_pod,

@@ -14,6 +14,7 @@ mod monitoring;
 mod mounts;
 mod resize;
 mod storage;
+mod streams;
 mod support;
 mod users;
 mod volume_conformance;
@@ -42,6 +43,7 @@ use mounts::{
 use resize::{container_resources_are_resized_in_place, pod_level_resources_are_resized_in_place};
 use serde_json::json;
 use storage::pod_over_its_storage_limit_is_evicted;
+use streams::streams_to_the_servers_own_kubelet_use_no_socket;
 use support::Cluster;
 use users::pods_get_separate_user_namespaces;
 use volume_conformance::projected_volumes_match_the_conformance_cases;
@@ -65,6 +67,7 @@ tests![
     lifecycle_hooks_run_in_order,
     pre_stop_command_outlives_the_grace_period,
     logs_and_exec_are_served,
+    streams_to_the_servers_own_kubelet_use_no_socket,
     unfit_or_root_pods_are_rejected,
     static_pod_follows_its_manifest,
     containers_survive_a_kubelet_restart,

@@ -10,8 +10,9 @@ use http::{Request, Response};
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
-use isopod_cri::{RuntimeService, StreamingDial};
+use isopod_streaming::Handover;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -78,26 +79,9 @@ impl Api {
         } else {
             return json_response(&self.document(&path));
         };
-        let backend = self.node.runtime.dial(&url).await.unwrap();
-        let (mut sender, connection) =
-            hyper::client::conn::http1::handshake(TokioIo::new(backend)).await.unwrap();
-        tokio::spawn(connection.with_upgrades());
-        let upgrade = hyper::upgrade::on(&mut request);
-        let target = url.strip_prefix("http://runtime").unwrap();
-        let mut inner =
-            Request::builder().method(request.method()).uri(target).body(Full::<Bytes>::default()).unwrap();
-        *inner.headers_mut() = request.headers().clone();
-        let response = sender.send_request(inner).await.unwrap();
-        let mut answer = Response::new(Full::default());
-        *answer.status_mut() = response.status();
-        *answer.headers_mut() = response.headers().clone();
-        tokio::spawn(async move {
-            let (client, server) = tokio::join!(upgrade, hyper::upgrade::on(response));
-            if let (Ok(client), Ok(server)) = (client, server) {
-                isopod_streaming::pipe(TokioIo::new(client), TokioIo::new(server)).await;
-            }
-        });
-        answer
+        let client = Handover::take(&mut request);
+        *request.uri_mut() = url.parse().unwrap();
+        self.node.runtime.streaming_server().unwrap().respond(&request.map(drop), client).map(Full::new)
     }
 }
 

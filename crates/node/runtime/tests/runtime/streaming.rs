@@ -2,15 +2,15 @@
 
 use crate::support::{Node, container};
 use futures::{SinkExt, StreamExt};
+use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
-use isopod_cri::{BoxedIo, RuntimeService, StreamingDial};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
-async fn connect(node: &Node, url: &str, protocol: &str) -> WebSocketStream<BoxedIo> {
-    let mut io = node.runtime.dial(url).await.unwrap();
+async fn connect(node: &Node, url: &str, protocol: &str) -> WebSocketStream<DuplexStream> {
+    let mut io = node.runtime.streaming_server().unwrap().dial();
     let path = url.strip_prefix("http://runtime").unwrap();
     let request = format!(
         "GET {path} HTTP/1.1\r\nHost: runtime\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
@@ -27,7 +27,7 @@ async fn connect(node: &Node, url: &str, protocol: &str) -> WebSocketStream<Boxe
 }
 
 /// What arrives on each channel until the end, or until `until` is in the output.
-async fn read(ws: &mut WebSocketStream<BoxedIo>, until: &str) -> [String; 4] {
+async fn read(ws: &mut WebSocketStream<DuplexStream>, until: &str) -> [String; 4] {
     let mut out: [String; 4] = Default::default();
     let all = async {
         while let Some(Ok(message)) = ws.next().await {

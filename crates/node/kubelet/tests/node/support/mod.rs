@@ -135,6 +135,7 @@ impl Cluster {
         };
         let mut config = Config::new(NODE, [127, 0, 0, 1].into(), self.dir.path().to_owned(), tls);
         config.port = 0;
+        config.in_process_port = Some(self.api.kubelet_port());
         config.bind_address = [127, 0, 0, 1].into();
         config.run_dir = self.dir.path().join("run");
         config.cgroup_root.clone_from(&self.cgroup);
@@ -152,8 +153,8 @@ impl Cluster {
         let dependencies = Dependencies {
             client,
             runtime: services.clone(),
-            images: services.clone(),
-            streaming: services,
+            images: services,
+            streaming: runtime.streaming_server(),
             clock: Arc::new(SystemClock),
             on_pod_cidr: Arc::new(|_| {}),
             validate_pod: isopod_apiserver::validate_pod,
