@@ -132,11 +132,9 @@ fn layer(name: &str) -> u8 {
         | "isopod-netpolicy-core"
         | "isopod-proxy-core" => 1,
         // What every shell may use.
-        "isopod-host"
-        | "isopod-http-connection"
-        | "isopod-streaming"
-        | "isopod-netfilter"
-        | "isopod-dir-tree" => 2,
+        "isopod-host" | "isopod-http-connection" | "isopod-netfilter" | "isopod-dir-tree" => 2,
+        // It stands on `http-connection`.
+        "isopod-streaming" => 3,
         // It follows the files of a kubeconfig with `pki`.
         "isopod-client" => 3,
         // It stands on kube-rs.
