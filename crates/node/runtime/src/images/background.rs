@@ -9,7 +9,12 @@ use std::sync::mpsc::sync_channel;
 use std::thread::{Builder, Scope, ScopedJoinHandle};
 
 use nix::libc;
+use tokio::sync::oneshot;
 
+use crate::client::blocking;
+use crate::error::{Context, Error};
+
+const THREAD_NAME: &str = "image-layer";
 /// A ninth of the CPU time of a normal thread that competes for the same core.
 const NICE: libc::c_int = 10;
 /// The lowest level of the best-effort class. A journal commit, and so the store's WAL, could wait for the idle class.
@@ -33,7 +38,7 @@ pub(super) fn spawn<'scope, I: Send + 'scope, T: Send + 'scope>(
     work: impl FnOnce(I) -> T + Send + 'scope,
 ) -> Result<Thread<'scope, T>, I> {
     let (sender, receiver) = sync_channel(1);
-    let started = Builder::new().name("image-layer".to_owned()).spawn_scoped(scope, move || {
+    let started = Builder::new().name(THREAD_NAME.to_owned()).spawn_scoped(scope, move || {
         lower_priority();
         receiver.recv().ok().map(work)
     });
@@ -44,6 +49,61 @@ pub(super) fn spawn<'scope, I: Send + 'scope, T: Send + 'scope>(
 /// Calls `work` on a new thread, and waits for it.
 pub(super) fn run<T: Send>(work: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| spawn(scope, work, |work| work()).map_or_else(|work| work(), Thread::join))
+}
+
+/// Starts `work` on a new thread that nobody joins. Returns it if no thread can be started.
+fn detach<T: Send + 'static, W: FnOnce() -> T + Send + 'static>(work: W) -> Result<oneshot::Receiver<T>, W> {
+    let (sender, receiver) = sync_channel::<W>(1);
+    let (done, result) = oneshot::channel::<T>();
+    let started = Builder::new().name(THREAD_NAME.to_owned()).spawn(move || {
+        lower_priority();
+        if let Ok(work) = receiver.recv() {
+            let _ = done.send(work());
+        }
+    });
+    if started.is_err() {
+        return Err(work);
+    }
+    sender.send(work).map(|()| result).map_err(|unsent| unsent.0)
+}
+
+/// Calls `work` on a new thread, where it may wait for other blocking work until `is_ready`.
+///
+/// Without a free PID, it goes to tokio's pool, but only once it is ready: the pool may have one thread left, for which
+/// the awaited work, and all other work of the process, would queue forever.
+pub(super) async fn offload<T: Send + 'static>(
+    is_ready: impl Future<Output = ()>,
+    work: impl FnOnce() -> Result<T, Error> + Send + 'static,
+) -> Result<T, Error> {
+    match detach(work) {
+        Ok(result) => result.await.map_err(std::io::Error::other).what(|| "process a layer".to_owned())?,
+        Err(work) => {
+            is_ready.await;
+            blocking(move || run(work)).await
+        }
+    }
+}
+
+/// A value whose drop takes too long for an async worker.
+pub(super) struct SlowToDrop<T: Send + 'static>(Option<T>);
+
+impl<T: Send + 'static> SlowToDrop<T> {
+    pub(super) fn new(value: T) -> Self {
+        Self(Some(value))
+    }
+
+    pub(super) fn into_inner(mut self) -> T {
+        self.0.take().expect("the value is taken once")
+    }
+}
+
+impl<T: Send + 'static> Drop for SlowToDrop<T> {
+    fn drop(&mut self) {
+        if let Some(value) = self.0.take() {
+            // Without a free PID, it is dropped here.
+            let _ = detach(move || drop(value));
+        }
+    }
 }
 
 /// Blocks until a future that needs no runtime is ready.
@@ -78,5 +138,18 @@ mod tests {
         let before = priorities();
         let low = (before.0.max(NICE), IO_PRIORITY.into());
         assert_eq!([run(priorities), run(|| run(priorities)), priorities()], [low, low, before]);
+    }
+
+    #[test]
+    fn a_slow_value_is_dropped_on_another_thread() {
+        struct Probe(std::sync::mpsc::SyncSender<std::thread::ThreadId>);
+        impl Drop for Probe {
+            fn drop(&mut self) {
+                self.0.send(std::thread::current().id()).unwrap();
+            }
+        }
+        let (sender, dropped_on) = sync_channel(1);
+        drop(SlowToDrop::new(Probe(sender)));
+        assert_ne!(dropped_on.recv().unwrap(), std::thread::current().id());
     }
 }

@@ -16,7 +16,9 @@ use futures::future::{try_join, try_join_all};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
+use super::background::SlowToDrop;
 use super::config::Descriptor;
 use super::layers::{Keep, StagedLayer};
 use super::peers::TargetImage;
@@ -25,7 +27,6 @@ use super::registry::{Follower, PartialBlob, Registry};
 use super::stack::LayerStack;
 use super::unpack::LAYER_BYTES_MAX;
 use super::{ImageStore, background};
-use crate::client::blocking;
 use crate::error::{Context, Error};
 
 /// Layers of one image downloaded at once. Each has its own connection, so this hides the latency of small layers.
@@ -46,6 +47,12 @@ struct Download {
     /// Whether it is the store's partial download, which is locked while it is open, or a temporary file.
     is_shared: bool,
 }
+
+/// Keeps garbage collection away, and the pull from returning.
+type Hold = (Arc<File>, TaskTrackerToken);
+
+/// A layer that waits for its commit. If the pull fails or is dropped, it may have a million files to remove.
+type Uncommitted = SlowToDrop<(StagedLayer, Hold)>;
 
 /// An image that is being pulled.
 struct Pull<'a> {
@@ -147,10 +154,10 @@ impl Pull<'_> {
                 self.stack.installed(i).await?;
             }
             let chain_id = chain_id.clone();
-            self.in_background(move |store| {
+            self.in_background(std::future::ready(()), move |store| {
                 // Otherwise the sync would write the blob too. The file stays, since it is the lock.
                 download.file.set_len(0).what(|| format!("discard the download of layer {chain_id}"))?;
-                let outcome = staged.and_then(|staged| store.commit(&chain_id, staged));
+                let outcome = staged.and_then(|staged| store.commit(&chain_id, staged.into_inner().0));
                 if download.is_shared {
                     store.remove_partial(&chain_id)?;
                 }
@@ -165,26 +172,23 @@ impl Pull<'_> {
     }
 
     /// Stages a layer, and does so again if its download has started again.
-    async fn stage(&self, i: usize, mut blob: Follower) -> Result<StagedLayer, Error> {
+    async fn stage(&self, i: usize, mut blob: Follower) -> Result<Uncommitted, Error> {
         loop {
-            let is_ready = async {
-                let _ = blob.verified().await;
-                let _ = self.stack.installed(i).await;
-            };
-            let slot = self.store.unpack_slots.early_or_after(is_ready).await;
+            let slot = self.store.unpack_slots.early_or_after(self.until_ready(i, &blob)).await;
             blob.rewind();
             let (stack, keep, mut source) = (self.stack.clone(), self.keep, blob.clone());
-            let diff_id = self.image.config.diff_ids[i].clone();
+            let (diff_id, hold) = (self.image.config.diff_ids[i].clone(), self.hold());
             let unverified_bytes_max =
                 self.image.layers[i].size * UNVERIFIED_RATIO_MAX + UNVERIFIED_SLACK_BYTES;
-            let staged = self.in_background(move |store| {
+            let staged = self.in_background(self.until_ready(i, &blob), move |store| {
                 let (_slot, download) = (slot, source.clone());
                 let admit =
                     |bytes| match bytes <= unverified_bytes_max || background::wait(download.verified())? {
                         true => Ok(()),
                         false => Err(io::Error::other("the download has started again")),
                     };
-                store.stage(keep, &stack, i, &diff_id, &mut source, &admit)
+                let staged = store.stage(keep, &stack, i, &diff_id, &mut source, &admit)?;
+                Ok(SlowToDrop::new((staged, hold)))
             });
             match staged.await {
                 Err(_) if matches!(blob.verified().await, Ok(false)) => {}
@@ -193,13 +197,26 @@ impl Pull<'_> {
         }
     }
 
+    /// Waits until staging a layer would wait for nothing, neither its download nor the lower layers.
+    async fn until_ready(&self, i: usize, blob: &Follower) {
+        let _ = blob.verified().await;
+        let _ = self.stack.installed(i).await;
+    }
+
+    fn hold(&self) -> Hold {
+        (self.busy.clone(), self.jobs.token())
+    }
+
     async fn in_background<T: Send + 'static>(
         &self,
+        is_ready: impl Future<Output = ()>,
         work: impl FnOnce(&ImageStore) -> Result<T, Error> + Send + 'static,
     ) -> Result<T, Error> {
-        let (store, held) = (self.store.clone(), (self.busy.clone(), self.jobs.token()));
-        // If the pull is dropped, the result goes before what is held for it.
-        let job = blocking(move || Ok((background::run(|| work(&store))?, held)));
-        job.await.map(|(result, _)| result)
+        let (store, hold) = (self.store.clone(), self.hold());
+        let job = move || {
+            let _hold = hold;
+            work(&store)
+        };
+        background::offload(is_ready, job).await
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A layer takes five threads, of which one only waits, about 4 MiB of buffers, and with zstd its window.
+/// A layer takes four threads, about 4 MiB of buffers, and with zstd its window.
 pub(super) const EARLY_LAYERS_MAX: usize = 4;
 const READY_LAYERS_MAX: usize = 2;
 

@@ -9,6 +9,8 @@ use futures::{StreamExt, stream};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use isopod_http_connection::mounted::{Body, full, streamed};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::unistd::{Uid, geteuid, setuid};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::net::TcpListener;
@@ -177,6 +179,26 @@ async fn a_cancelled_pull_leaves_no_layer_and_no_thread() {
     }
     until(|| threads() == 0 && fixture.directories().is_empty()).await;
     assert_eq!(fixture.installed(), 0);
+}
+
+#[tokio::test]
+async fn a_pull_needs_one_pooled_thread_on_a_machine_without_free_pids() {
+    isopod_testkit::own_process!();
+    // The limit does not apply to root.
+    if geteuid().is_root() {
+        setuid(Uid::from_raw(65534)).unwrap();
+    }
+    let fixture = Fixture::new().await;
+    let layers = [&layer("lower", LARGE_BYTES)[..], &layer("upper", 5)];
+    layers.iter().for_each(|layer| fixture.respond(&digest(layer), full(layer.to_vec())));
+    tokio::task::spawn_blocking(|| ()).await.unwrap();
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NPROC).unwrap();
+    setrlimit(Resource::RLIMIT_NPROC, 0, hard).unwrap();
+    assert!(std::thread::Builder::new().spawn(|| ()).is_err());
+    let outcome = tokio::time::timeout(Duration::from_secs(60), fixture.pull(&layers, &layers)).await;
+    setrlimit(Resource::RLIMIT_NPROC, soft, hard).unwrap();
+    outcome.expect("the pull does not deadlock").unwrap();
+    assert_eq!(fixture.file_bytes("lower"), Some(LARGE_BYTES as u64));
 }
 
 #[tokio::test]
