@@ -186,7 +186,8 @@ impl Directories {
 
     pub(super) fn restore_times(&mut self) -> Result<(), Error> {
         self.times_bytes = 0;
-        for (path, time) in std::mem::take(&mut self.times).iter().rev() {
+        // As in containerd, the last entry for a directory wins.
+        for (path, time) in &std::mem::take(&mut self.times) {
             let path = if path.as_os_str().is_empty() { Path::new(".") } else { path };
             // A later entry may have replaced the directory.
             if let Ok(fd) = self.open(path) {

@@ -167,6 +167,19 @@ fn later_entries_override_what_an_implied_directory_inherits() {
 }
 
 #[test]
+fn a_directory_that_is_listed_after_its_content_has_the_time_of_its_entry() {
+    let (lower, outcome) = Layer::new().add(EntryType::Directory, "d", 0o755, "", b"").unpack();
+    outcome.unwrap();
+    let (upper, outcome) = Layer::new()
+        .add(EntryType::Regular, "d/file", 0o644, "", b"")
+        .pax(&[("mtime", b"2000")])
+        .add(EntryType::Directory, "d", 0o755, "", b"")
+        .unpack_on(&[&lower]);
+    outcome.unwrap();
+    assert_eq!(upper.path().join("layer/d").metadata().unwrap().mtime(), 2000);
+}
+
+#[test]
 fn many_small_files_get_their_content_and_metadata_whatever_the_umask() {
     let mode = |number: u32| [0o644, 0o777, 0o4755, 0o2711, 0][number as usize % 5];
     let files = (0..500).fold(Layer::new(), |layer, number| {
