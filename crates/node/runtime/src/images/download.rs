@@ -24,6 +24,7 @@ use super::layers::{Keep, StagedLayer};
 use super::peers::TargetImage;
 use super::progress::Layers;
 use super::registry::{Follower, PartialBlob, Registry};
+use super::slots::by_memory;
 use super::stack::LayerStack;
 use super::unpack::LAYER_BYTES_MAX;
 use super::{ImageStore, background};
@@ -87,7 +88,7 @@ impl ImageStore {
             stack: LayerStack::new(&image.config.chain_ids()),
             keep,
             busy,
-            downloads: Semaphore::new(PARALLEL_LAYERS),
+            downloads: Semaphore::new(by_memory(PARALLEL_LAYERS, 1)),
             jobs: TaskTracker::new(),
             progress: self.pulls.begin(name, &sizes),
         };

@@ -21,6 +21,7 @@ use super::index::{LayerRecord, remove_tree};
 use super::lower::PendingLower;
 use super::pipeline::{self, Admit};
 use super::recipe::{self, Recorded};
+use super::slots::by_memory;
 use super::stack::LayerStack;
 use super::unpack::{LAYER_BYTES_MAX, OnFile, Unpacked, unpack_entries};
 use super::{ImageConfig, ImageRecord, ImageStore, Usage, background, durable};
@@ -123,7 +124,7 @@ impl ImageStore {
             abandon.disarm();
         };
         std::thread::scope(|scope| {
-            for _ in 1..chain_ids.len().min(IMPORTED_LAYERS_MAX) {
+            for _ in 1..chain_ids.len().min(by_memory(IMPORTED_LAYERS_MAX, 1)) {
                 let _ = background::spawn(scope, (), |()| work());
             }
             background::run(work);

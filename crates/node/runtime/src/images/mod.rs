@@ -61,6 +61,7 @@ pub use registry::{Cluster, Credentials, Endpoint, Endpoints, Proxies, Registrie
 pub use registry_files::RegistryFiles;
 pub use saved::check_saved;
 pub use shared::ClusterImages;
+pub use slots::unpack_with_little_memory;
 pub use users::{User, resolve_user};
 
 use isopod_cri::Reference;
