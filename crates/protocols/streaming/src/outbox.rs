@@ -126,11 +126,17 @@ impl Outbox {
         self.shared.push(parts, permits)
     }
 
-    /// As [`send`](Self::send).
+    /// As [`send`](Self::send). Once it is pending, the caller must poll again, [withdraw](Self::withdraw) or drop this
+    /// clone.
     pub(crate) fn poll_send(&mut self, context: &mut Context<'_>, parts: &[&[u8]]) -> Poll<io::Result<()>> {
         let permits = permits(parts);
         ready!(self.room.poll_acquire_many(context, permits)).ok_or(io::ErrorKind::BrokenPipe)?.forget();
         Poll::Ready(self.shared.push(parts, permits))
+    }
+
+    /// Gives back the room that was set aside for a pending [`poll_send`](Self::poll_send).
+    pub(crate) fn withdraw(&mut self) {
+        self.room = PollSemaphore::new(self.shared.room.clone());
     }
 
     /// Queues a frame without waiting for room. The caller limits the number of such frames.

@@ -1,7 +1,7 @@
 //! Multiplexes streams on a SPDY connection.
 //!
-//! One task reads frames and dispatches them to the streams; another writes the outbox. An unread stream blocks the connection, as
-//! it does in the clients, so nothing is dropped and memory stays bounded.
+//! One task reads frames and dispatches them to the streams; another writes the outbox. An unread stream blocks the
+//! connection, as it does in the clients, so nothing is dropped and memory stays bounded.
 
 use std::collections::HashMap;
 use std::io;
@@ -122,7 +122,7 @@ impl Writer {
 
 impl DataSink for Writer {
     fn poll_data(&mut self, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.check()?;
+        self.check().inspect_err(|_| self.outbox.withdraw())?;
         let length = bytes.len().min(DATA_BYTES_MAX);
         let header = data_header(self.id, false, length);
         self.outbox.poll_send(context, &[&header, &bytes[..length]]).map_ok(|()| length)
@@ -244,7 +244,10 @@ async fn answer(outbox: &Outbox, frame: &[u8]) {
 
 #[cfg(test)]
 mod tests {
-    use futures::StreamExt;
+    use std::future::poll_fn;
+    use std::time::Duration;
+
+    use futures::{FutureExt, StreamExt};
 
     use super::*;
 
@@ -275,6 +278,31 @@ mod tests {
         assert_eq!(reader.next().await.unwrap(), Some(data(true, b"")));
         assert_eq!(reader.next().await.unwrap(), None);
         closing.await.unwrap();
+    }
+
+    /// A browser cancels several downloads through a port-forward that is slower than the pod.
+    #[tokio::test(start_paused = true)]
+    async fn streams_that_are_reset_while_they_wait_for_room_do_not_block_the_others() {
+        let (client, server) = tokio::io::duplex(1024);
+        let mut connection = Connection::serve(server);
+        let (read_half, write_half) = tokio::io::split(client);
+        let (mut frames, mut writers) = (FrameWriter::new(write_half), Vec::new());
+        for id in [1, 3, 5, 7, 9] {
+            frames.write(&Frame::SynStream { id, fin: false, headers: Headers::default() }).await.unwrap();
+            writers.push(connection.accept().await.unwrap().writer);
+        }
+        let (mut other, data) = (writers.pop().unwrap(), vec![0; DATA_BYTES_MAX]);
+        while other.write(&data).now_or_never().is_some() {}
+        let try_send =
+            |writer: &mut Writer| poll_fn(|context| writer.poll_data(context, &data)).now_or_never();
+        for writer in &mut writers {
+            assert!(try_send(writer).is_none());
+            frames.write(&Frame::Reset { id: writer.id, status: RESET_CANCEL }).await.unwrap();
+            writer.gone().await;
+            assert!(matches!(try_send(writer), Some(Err(_))));
+        }
+        tokio::spawn(crate::closing::discard(read_half));
+        tokio::time::timeout(Duration::from_secs(60), other.write(&data)).await.unwrap().unwrap();
     }
 
     #[tokio::test]
