@@ -150,6 +150,7 @@ pub(crate) async fn serve(
     }
     let abandoned = async {
         left(&mut connection).await;
+        connection.abandon();
         closing.wait().await;
     };
     let outcome = tokio::select! {

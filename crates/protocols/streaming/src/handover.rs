@@ -19,11 +19,14 @@ use parking_lot::Mutex;
 use tokio::io::DuplexStream;
 use tokio_util::sync::CancellationToken;
 
+/// What is kept until a connection closes.
+type Guards = Vec<Arc<Mutex<dyn Send>>>;
+
 /// A connection that is yet to be upgraded, and what the servers on its way tie to it. It is a request extension.
 #[derive(Clone)]
 pub struct Handover {
     upgrade: OnUpgrade,
-    guards: Vec<Arc<Mutex<dyn Send>>>,
+    guards: Guards,
     shutdowns: Vec<CancellationToken>,
 }
 
@@ -61,27 +64,27 @@ impl Handover {
 
     /// Copies bytes between the connection and a server in another process, once both are upgraded.
     pub fn pipe_to(self, server: OnUpgrade) {
-        self.spawn(|client| async move {
+        self.spawn(|client, guards| async move {
+            let _guards = guards;
             if let Ok(server) = server.await {
                 crate::pipe(client, TokioIo::new(server)).await;
             }
         });
     }
 
-    /// Serves the connection in a new task, once it is upgraded.
-    pub(crate) fn spawn<F>(self, serve: impl FnOnce(TokioIo<Upgraded>) -> F + Send + 'static)
+    /// Serves the connection in a new task, once it is upgraded. `serve` drops the guards with the connection.
+    pub(crate) fn spawn<F>(self, serve: impl FnOnce(TokioIo<Upgraded>, Guards) -> F + Send + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let Self { upgrade, guards, shutdowns } = self;
         let served = async move {
             match upgrade.await {
-                Ok(connection) => serve(TokioIo::new(connection)).await,
+                Ok(connection) => serve(TokioIo::new(connection), guards).await,
                 Err(error) => tracing::debug!(%error, "failed to upgrade streaming connection"),
             }
         };
         tokio::spawn(async move {
-            let _guards = guards;
             let mut shutdowns: FuturesUnordered<_> =
                 shutdowns.into_iter().map(CancellationToken::cancelled_owned).collect();
             tokio::select! {

@@ -1,62 +1,67 @@
 //! Ends a session whose connection has carried nothing for four hours, as containerd's `stream_idle_timeout` does.
 //!
 //! A client's pings count as traffic, so kubectl's sessions last. The server's own pings and the replies to them do not.
+//! The timer is not part of a read: a session whose command takes no input does not read, nor see its client leave.
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, sleep_until};
 
 /// containerd's default.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
 
-/// A connection whose reads fail once it is idle, which its session takes for a client that has left.
-pub(crate) struct IdleTimeout<S> {
+/// A connection that records the time of its latest traffic.
+pub(crate) struct Watched<S> {
     io: S,
-    active_at: Instant,
-    /// Moved only when it expires, so that traffic costs no timer update.
-    timer: Pin<Box<Sleep>>,
+    active_at: Arc<Mutex<Instant>>,
 }
 
-impl<S> IdleTimeout<S> {
-    pub(crate) fn new(io: S) -> Self {
-        Self { io, active_at: Instant::now(), timer: Box::pin(sleep(IDLE_TIMEOUT)) }
+impl<S> Watched<S> {
+    /// With a future that completes once the connection is idle.
+    pub(crate) fn new(io: S) -> (Self, impl Future<Output = ()> + Send + use<S>) {
+        let active_at = Arc::new(Mutex::new(Instant::now()));
+        (Self { io, active_at: active_at.clone() }, until_idle(active_at))
     }
 
-    fn note(&mut self, bytes: &[u8]) {
+    fn note(&self, bytes: &[u8]) {
         // The server's empty WebSocket ping, and the masked pong (RFC 6455, section 5.5), travel alone when idle.
         if !matches!(bytes, [0x89, 0] | [0x8a, 0x80, _, _, _, _]) {
-            self.active_at = Instant::now();
+            *self.active_at.lock() = Instant::now();
         }
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for IdleTimeout<S> {
+/// The timer is moved only when it expires, so that traffic costs no update of it.
+async fn until_idle(active_at: Arc<Mutex<Instant>>) {
+    loop {
+        let deadline = *active_at.lock() + IDLE_TIMEOUT;
+        if deadline <= Instant::now() {
+            return;
+        }
+        sleep_until(deadline).await;
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Watched<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let (this, before) = (self.get_mut(), buffer.filled().len());
-        if let Poll::Ready(outcome) = Pin::new(&mut this.io).poll_read(context, buffer) {
-            this.note(&buffer.filled()[before..]);
-            return Poll::Ready(outcome);
-        }
-        loop {
-            ready!(this.timer.as_mut().poll(context));
-            let deadline = this.active_at + IDLE_TIMEOUT;
-            if deadline <= Instant::now() {
-                return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the stream is idle")));
-            }
-            this.timer.as_mut().reset(deadline);
-        }
+        ready!(Pin::new(&mut this.io).poll_read(context, buffer))?;
+        this.note(&buffer.filled()[before..]);
+        Poll::Ready(Ok(()))
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for IdleTimeout<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Watched<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = ready!(Pin::new(&mut this.io).poll_write(context, bytes))?;
@@ -75,8 +80,6 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for IdleTimeout<S> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use futures::{SinkExt, StreamExt};
     use tokio_tungstenite::tungstenite::Message;
 

@@ -21,7 +21,7 @@ use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 use crate::backend::{Backend, Session};
 use crate::command::Kind;
 use crate::handover::Handover;
-use crate::idle::IdleTimeout;
+use crate::idle::Watched;
 use crate::pipe::linger;
 use crate::tokens::Tokens;
 use crate::{Error, command, portforward, spdy, websocket};
@@ -37,6 +37,9 @@ const CONNECTIONS_MAX: usize = 10_000;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bytes in flight on an in-memory connection.
 const DUPLEX_BYTES: usize = 64 * 1024;
+
+/// A client's connection while a session uses it.
+type Lent = Pin<OwnedMutexGuard<TokioIo<Upgraded>>>;
 
 /// The streaming server. Clones share everything.
 #[derive(Clone)]
@@ -157,15 +160,22 @@ impl StreamingServer {
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         negotiated.fill(response.headers_mut());
         let backend = self.inner.backend.clone();
-        client.spawn(|connection| async move {
+        client.spawn(|connection, guards| async move {
             // The session's tasks hold the lock, and the last of them gives the connection back.
             let connection = Arc::new(tokio::sync::Mutex::new(connection));
             let lent = Pin::new(connection.clone().lock_owned().await);
-            if let Err(e) = negotiated.run(lent, backend, session).await {
-                tracing::debug!("streaming session failed: {e}");
-            }
-            drop(permit);
-            linger(&mut *connection.lock().await).await;
+            let served = async move {
+                if let Err(e) = negotiated.run(lent, backend, session).await {
+                    tracing::debug!("streaming session failed: {e}");
+                }
+                drop(permit);
+            };
+            // A command may outlive its client, whose request is audited and counted only until it leaves.
+            let closed = async move {
+                let _guards = guards;
+                linger(&mut *connection.lock().await).await;
+            };
+            tokio::join!(served, closed);
         });
         response
     }
@@ -292,16 +302,24 @@ impl NegotiatedUpgrade {
         }
     }
 
-    async fn run(
-        self,
-        mut io: Pin<OwnedMutexGuard<TokioIo<Upgraded>>>,
-        backend: Arc<dyn Backend>,
-        session: Session,
-    ) -> Result<(), Error> {
+    async fn run(self, mut io: Lent, backend: Arc<dyn Backend>, session: Session) -> Result<(), Error> {
         // The 101 response may still be buffered. Once reads and writes are in two tasks, either could flush it.
         let flushed = tokio::time::timeout(HEAD_TIMEOUT, io.flush()).await;
         flushed.map_err(|_| Error::Timeout("the client did not read the response"))??;
-        let (io, protocol) = (IdleTimeout::new(io), self.protocol.as_str());
+        let (io, idle) = Watched::new(io);
+        tokio::select! {
+            outcome = self.serve(io, backend, session) => outcome,
+            () = idle => Err(Error::Timeout("the stream is idle")),
+        }
+    }
+
+    async fn serve(
+        self,
+        io: Watched<Lent>,
+        backend: Arc<dyn Backend>,
+        session: Session,
+    ) -> Result<(), Error> {
+        let protocol = self.protocol.as_str();
         match (self.upgrade, session) {
             (Upgrade::WebSocket, Session::Exec(command)) => {
                 websocket::serve(io, backend, Kind::Exec, command, protocol).await

@@ -166,6 +166,11 @@ impl Connection {
         self.streams.recv().await
     }
 
+    /// Closes the connection of a client that is gone, while its input is still being delivered.
+    pub(crate) fn abandon(&self) {
+        self.outbox.abandon();
+    }
+
     /// Writes what the streams have sent, and closes the connection.
     pub async fn close(self) {
         self.reader.abort();

@@ -129,3 +129,15 @@ async fn spdy_input_survives_resets_and_a_dropped_connection() {
         assert_copied(copied, 18 * PIECE.len()).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_spdy_connection_is_closed_without_waiting_for_the_command() {
+    let ((server, _copied), [_, stays, _]) = (tee(), sessions());
+    let (mut reader, mut writer) = spdy(&server, stays, "v4.channel.k8s.io").await;
+    for (id, kind) in [(1, "error"), (3, "stdin"), (5, "stdout")] {
+        writer.write(&syn(id, &[("streamType", kind)])).await.unwrap();
+    }
+    writer.shutdown().await.unwrap();
+    let closed = async { while reader.next().await.unwrap().is_some() {} };
+    timeout(Duration::from_secs(1), closed).await.unwrap();
+}
