@@ -1,7 +1,8 @@
 //! CRI log files: each line has a timestamp, a stream, a tag and the text.
 //!
 //! `F` tags the last part of an output line and `P` the partial lines before it. On a write error (a full disk), output
-//! is dropped rather than blocking the container, because the pipe must be drained.
+//! is dropped rather than blocking the container, because the pipe must be drained. An entry that was cut short is ended
+//! before the next one, which readers would otherwise take for its text.
 
 use std::fs::File;
 use std::io::Write;
@@ -37,7 +38,7 @@ impl Stream {
 #[derive(Debug)]
 pub(crate) struct Log {
     path: String,
-    file: Option<File>,
+    file: Option<Appender<File>>,
     partial: [Vec<u8>; 2],
 }
 
@@ -53,20 +54,21 @@ impl Log {
     pub(crate) fn reopen(&mut self) -> std::io::Result<()> {
         if !self.path.is_empty() {
             // A pod that can write to `/var/log` must not redirect the output to another file or to a device.
-            self.file =
-                Some(match File::options().create_new(true).append(true).mode(0o640).open(&self.path) {
-                    Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => {
-                        isopod_dir_tree::open_regular(self.path.as_ref(), File::options().append(true))?
-                    }
-                    created => created?,
-                });
+            let appender = match File::options().create_new(true).append(true).mode(0o640).open(&self.path) {
+                Err(e) if e.kind() == std::io::ErrorKind::AlreadyExists => Appender {
+                    to: isopod_dir_tree::open_regular(self.path.as_ref(), File::options().append(true))?,
+                    is_torn: self.file.as_ref().is_some_and(|file| file.is_torn),
+                },
+                created => Appender { to: created?, is_torn: false },
+            };
+            self.file = Some(appender);
         }
         Ok(())
     }
 
     /// Logs the output of a stream.
     pub(crate) fn write(&mut self, stream: Stream, output: &[u8], now: Timestamp) {
-        let mut batch = Batch::new(self.file.as_ref(), stream, now, output.len());
+        let mut batch = Batch::new(self.file.as_mut(), stream, now, output.len());
         let partial = &mut self.partial[stream as usize];
         let mut start = 0;
         for end in memchr::memchr_iter(b'\n', output) {
@@ -84,23 +86,55 @@ impl Log {
     pub(crate) fn flush(&mut self, stream: Stream, now: Timestamp) {
         let mut partial = std::mem::take(&mut self.partial[stream as usize]);
         if !partial.is_empty() {
-            let mut batch = Batch::new(self.file.as_ref(), stream, now, partial.len());
+            let mut batch = Batch::new(self.file.as_mut(), stream, now, partial.len());
             batch.push(b'P', &mut partial, &[]);
             batch.write();
         }
     }
 }
 
+/// Writes entries, and drops what does not fit on the disk.
+#[derive(Debug)]
+struct Appender<W> {
+    to: W,
+    /// Whether the last entry lacks its end.
+    is_torn: bool,
+}
+
+impl<W: Write> Appender<W> {
+    fn append(&mut self, mut entries: &[u8]) {
+        if self.is_torn && self.to.write_all(b"\n").is_err() {
+            return;
+        }
+        self.is_torn = false;
+        while !entries.is_empty() {
+            match self.to.write(entries) {
+                Ok(written @ 1..) => {
+                    self.is_torn = entries[written - 1] != b'\n';
+                    entries = &entries[written..];
+                }
+                Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {}
+                Ok(0) | Err(_) => return,
+            }
+        }
+    }
+}
+
 /// The entries for one read, which share a timestamp.
 struct Batch<'a> {
-    file: Option<&'a File>,
+    file: Option<&'a mut Appender<File>>,
     /// The timestamp, the stream and a space.
     prefix: String,
     entries: Vec<u8>,
 }
 
 impl<'a> Batch<'a> {
-    fn new(file: Option<&'a File>, stream: Stream, now: Timestamp, output_bytes: usize) -> Self {
+    fn new(
+        file: Option<&'a mut Appender<File>>,
+        stream: Stream,
+        now: Timestamp,
+        output_bytes: usize,
+    ) -> Self {
         let entries = Vec::with_capacity((2 * output_bytes + PREFIX_BYTES).min(BATCH_BYTES_MAX));
         Self { file, prefix: format!("{now:.9} {} ", stream.name()), entries }
     }
@@ -131,8 +165,8 @@ impl<'a> Batch<'a> {
     }
 
     fn write(&mut self) {
-        if let Some(mut file) = self.file {
-            let _ = file.write_all(&self.entries);
+        if let Some(file) = &mut self.file {
+            file.append(&self.entries);
         }
         self.entries.clear();
     }
@@ -157,6 +191,20 @@ mod tests {
         let path = dir.path().join("0.log");
         std::os::unix::net::UnixListener::bind(&path).unwrap();
         assert_eq!(Log::open(path.to_str().unwrap()).unwrap_err().kind(), std::io::ErrorKind::InvalidInput);
+    }
+
+    #[test]
+    fn an_entry_that_a_full_disk_cut_short_does_not_swallow_the_next() {
+        for (room, expected) in [(0, "last\n"), (4, "one\nlast\n"), (6, "one\ntw\nlast\n")] {
+            let mut disk = [0_u8; 20];
+            let (early, late) = disk.split_at_mut(room);
+            let mut appender = Appender { to: early, is_torn: false };
+            appender.append(b"one\ntwo\n");
+            appender.append(b"lost\n");
+            appender.to = late;
+            appender.append(b"last\n");
+            assert_eq!(std::str::from_utf8(&disk).unwrap().trim_end_matches('\0'), expected);
+        }
     }
 
     #[test]
