@@ -67,7 +67,10 @@ pub(crate) async fn stream(
         if !reader.drain(&out).await? {
             return Ok(());
         }
-        if reader.reopen()? {
+        if reader.is_rotated() {
+            if !reader.reopen(&out).await? {
+                return Ok(());
+            }
             continue;
         }
         let Some(watch) = watch.as_mut().filter(|_| alive) else {
@@ -169,16 +172,20 @@ impl Reader {
         self.left = self.left.saturating_sub(added);
     }
 
-    /// Switches to the new file after a rotation.
-    fn reopen(&mut self) -> io::Result<bool> {
-        match fs::metadata(&self.log.path) {
-            Ok(meta) if meta.ino() != self.inode => {
-                self.file = self.log.open()?;
-                self.inode = self.file.metadata()?.ino();
-                Ok(true)
-            }
-            _ => Ok(false),
+    fn is_rotated(&self) -> bool {
+        fs::metadata(&self.log.path).is_ok_and(|meta| meta.ino() != self.inode)
+    }
+
+    /// Switches to the new file after a rotation. Returns false as [`drain`](Self::drain) does.
+    async fn reopen(&mut self, out: &mpsc::Sender<io::Result<Bytes>>) -> io::Result<bool> {
+        // The runtime may have written to the old one since it was last read.
+        if !self.drain(out).await? {
+            return Ok(false);
         }
+        self.flush(out).await?;
+        self.file = self.log.open()?;
+        self.inode = self.file.metadata()?.ino();
+        Ok(true)
     }
 }
 
@@ -293,9 +300,27 @@ mod tests {
         let mut following = Reader::open(log_at(&path), Options::default()).unwrap();
         fs::remove_file(&path).unwrap();
         std::os::unix::fs::symlink(&other, &path).unwrap();
-        assert!(following.reopen().is_err());
+        let (tx, _rx) = mpsc::channel(100);
+        assert!(following.reopen(&tx).await.is_err());
         assert!(Reader::open(log_at(&path), Options::default()).is_err());
         assert_eq!(crate::logs::tail_text(&log_at(&path), 2048, 80), "");
+    }
+
+    #[tokio::test]
+    async fn what_precedes_a_rotation_is_read_and_does_not_join_the_new_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("0.log");
+        fs::write(&path, "").unwrap();
+        let (tx, mut rx) = mpsc::channel(100);
+        let mut reader = Reader::open(log_at(&path), Options::default()).unwrap();
+        assert!(reader.drain(&tx).await.unwrap() && !reader.is_rotated());
+        fs::write(&path, "2026-01-02T00:00:01Z stdout F one\n2026-01-02T00:00:02Z stdout F tw").unwrap();
+        fs::rename(&path, dir.path().join("0.log.1")).unwrap();
+        fs::write(&path, "2026-01-02T00:00:03Z stdout F three\n").unwrap();
+        assert!(reader.is_rotated() && reader.reopen(&tx).await.unwrap() && reader.drain(&tx).await.unwrap());
+        for line in ["one\n", "tw\n", "three\n"] {
+            assert_eq!(rx.try_recv().unwrap().unwrap(), line);
+        }
     }
 
     #[tokio::test]
