@@ -3,7 +3,7 @@
 //! They are authenticated by the certificate of a TLS handshake and authorized like any others.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures::StreamExt;
@@ -23,14 +23,9 @@ use super::{Client, Server, peer_chain};
 
 impl InProcessServer for Server {
     fn listens_at(&self, address: SocketAddr) -> bool {
-        let (config, ip) = (&self.cx.config, address.ip());
-        // `::` takes both IP families.
-        let is_bound =
-            config.bind_address.is_unspecified() && (config.bind_address.is_ipv6() || ip.is_ipv4());
-        address.port() == config.port
-            && (config.bind_address == ip || is_bound)
-            && config.node_ips.contains(&ip)
-            && !self.cx.shutdown.is_cancelled()
+        let config = &self.cx.config;
+        let bound = SocketAddr::new(config.bind_address, config.port);
+        reaches(address, bound, &config.node_ips) && !self.cx.shutdown.is_cancelled()
     }
 
     fn accept(
@@ -44,6 +39,15 @@ impl InProcessServer for Server {
             Ok(Arc::new(Caller { server: self, chain, client }) as Arc<dyn Handler>)
         })
     }
+}
+
+/// Whether a connection to `address`, which a Node reports, arrives at this node's listener.
+fn reaches(address: SocketAddr, bound: SocketAddr, node_ips: &[IpAddr]) -> bool {
+    // `::` takes both IP families.
+    let takes_any = bound.ip().is_unspecified() && (bound.is_ipv6() || address.is_ipv4());
+    address.port() == bound.port()
+        && (address.ip() == bound.ip() || takes_any)
+        && node_ips.contains(&address.ip())
 }
 
 /// A client that has completed the handshake.
@@ -81,6 +85,23 @@ fn until(body: Body, shutdown: CancellationToken) -> Body {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_address_of_this_node_on_which_it_listens_is_served_in_process() {
+        let node_ips: [IpAddr; 2] = ["192.0.2.1", "2001:db8::1"].map(|ip| ip.parse().unwrap());
+        for (address, bound, expected) in [
+            ("192.0.2.1:10250", "0.0.0.0:10250", true),
+            ("192.0.2.1:10250", "[::]:10250", true),
+            ("192.0.2.1:10250", "192.0.2.1:10250", true),
+            ("192.0.2.1:10250", "127.0.0.1:10250", false),
+            ("192.0.2.1:10251", "0.0.0.0:10250", false),
+            ("192.0.2.2:10250", "0.0.0.0:10250", false),
+            ("[2001:db8::1]:10250", "0.0.0.0:10250", false),
+        ] {
+            let is_reached = reaches(address.parse().unwrap(), bound.parse().unwrap(), &node_ips);
+            assert_eq!(is_reached, expected, "{address} {bound}");
+        }
+    }
 
     #[tokio::test]
     async fn a_shutdown_fails_an_endless_body_and_a_whole_one_ends_normally() {
