@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::create::{Report, Stdio, in_child_of, report};
 use super::error::{FailedTo, ShimError};
-use super::fork::{close_all_but, continue_in_sibling, fork_into};
+use super::fork::{Relation, close_all_but, continue_in_sibling, fork_into};
 use super::init::{MESSAGE_CHARS_MAX, clone_flag};
 use super::keyring::Keyring;
 use super::process::{self, PreparedProcess, ProcessSettings, process_of};
@@ -110,9 +110,10 @@ impl Target {
         let program = self.plan.process.program(&request.args)?;
         let is_in_v2 = Cell::new(false);
         let fork_intermediate = || {
-            // A cgroup with children may refuse processes, and the seccomp profile of a node in a container, clone3.
-            // SAFETY: the shim has one thread.
-            let forked = self.entrance.open_v2().and_then(|cgroup| unsafe { fork_into(&cgroup) }.ok());
+            let forked = self.entrance.open_v2().and_then(|cgroup| {
+                // SAFETY: the shim has one thread.
+                unsafe { fork_into(&cgroup, Relation::Child) }.ok()
+            });
             is_in_v2.set(forked.is_some());
             // SAFETY: the shim has one thread.
             forked.map_or_else(|| unsafe { fork() }, Ok)

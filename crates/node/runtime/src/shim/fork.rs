@@ -17,18 +17,32 @@ use nix::unistd::{ForkResult, Pid};
 /// Address space for the stack of a sibling, of which a page or two are used.
 const STACK_BYTES: usize = 1024 * 1024;
 
-/// Forks a child in a cgroup v2, which avoids the RCU grace period that a move waits for.
+/// What a new process is to the one that forks it.
+#[derive(Clone, Copy)]
+pub(super) enum Relation {
+    Child,
+    Sibling,
+}
+
+/// Forks a process in a cgroup v2, which avoids the RCU grace period that a move waits for.
+///
+/// The caller needs a fallback: a cgroup with children may refuse processes, and the seccomp profile of a node in a
+/// container may refuse clone3.
 ///
 /// # Safety
 ///
 /// The process must have one thread.
-pub(super) unsafe fn fork_into(cgroup: &File) -> nix::Result<ForkResult> {
+pub(super) unsafe fn fork_into(cgroup: &File, relation: Relation) -> nix::Result<ForkResult> {
     /// As `linux/sched.h` has it.
     const CLONE_INTO_CGROUP: u64 = 1 << 33;
     // The flags, the exit signal and the cgroup of `struct clone_args`.
     let mut args = [0u64; 11];
     args[0] = CLONE_INTO_CGROUP;
-    args[4] = libc::SIGCHLD.unsigned_abs().into();
+    match relation {
+        Relation::Child => args[4] = u64::from(libc::SIGCHLD.unsigned_abs()),
+        // A sibling inherits the exit signal, and the kernel refuses to be passed one.
+        Relation::Sibling => args[0] |= u64::from(libc::CLONE_PARENT.unsigned_abs()),
+    }
     args[10] = cgroup.as_raw_fd().unsigned_abs().into();
     // SAFETY: without a stack and with one thread, clone3 is fork; the kernel reads as many bytes as `args` has.
     let pid = unsafe { libc::syscall(libc::SYS_clone3, args.as_ptr(), size_of_val(&args)) };

@@ -24,10 +24,12 @@ use nix::libc;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 use nix::sys::stat::{Mode, umask};
+use nix::unistd::ForkResult;
 use serde::{Deserialize, Serialize};
 
 use super::create::Stdio;
 use super::device_filter;
+use super::fork::{Relation, fork_into};
 use super::mount_namespace::{MountNamespace, Origin};
 use super::process::{self, PreparedProcess, ProcessSettings, process_of};
 use super::protocol::{Start, receive};
@@ -284,27 +286,21 @@ fn fork_sibling() -> Result<Option<i32>, Error> {
     Ok(i32::try_from(pid).ok().filter(|pid| *pid != 0))
 }
 
-/// As [`fork_sibling`], and puts the new process into a cgroup v2 if that is possible. Creating it there avoids the RCU
-/// grace period that a move waits for.
+/// As [`fork_sibling`], and puts the new process into a cgroup v2 if that is possible.
 fn fork_sibling_into(cgroup: Option<File>) -> Result<Option<i32>, Error> {
-    /// As `linux/sched.h` has it.
-    const CLONE_INTO_CGROUP: u64 = 1 << 33;
     let Some(cgroup) = cgroup else { return fork_sibling() };
-    // `struct clone_args`, which begins with the flags and ends with the cgroup. A sibling inherits the exit signal.
-    let mut args = [0u64; 11];
-    args[0] = CLONE_INTO_CGROUP | u64::from(libc::CLONE_PARENT.unsigned_abs());
-    args[10] = u64::from(cgroup.as_raw_fd().unsigned_abs());
-    // SAFETY: without a stack and with one thread, clone3 is fork; the kernel reads as many bytes as `args` has.
-    let pid = unsafe { libc::syscall(libc::SYS_clone3, args.as_ptr(), size_of_val(&args)) };
-    if pid >= 0 {
-        return Ok(i32::try_from(pid).ok().filter(|pid| *pid != 0));
+    // SAFETY: the creator has one thread.
+    match unsafe { fork_into(&cgroup, Relation::Sibling) } {
+        Ok(ForkResult::Parent { child }) => Ok(Some(child.as_raw())),
+        Ok(ForkResult::Child) => Ok(None),
+        Err(_) => {
+            let pid = fork_sibling()?;
+            if pid.is_none() {
+                let _ = std::fs::write(format!("/proc/self/fd/{}/cgroup.procs", cgroup.as_raw_fd()), "0");
+            }
+            Ok(pid)
+        }
     }
-    // The seccomp profile of a node in a container may refuse clone3.
-    let pid = fork_sibling()?;
-    if pid.is_none() {
-        let _ = std::fs::write(format!("/proc/self/fd/{}/cgroup.procs", cgroup.as_raw_fd()), "0");
-    }
-    Ok(pid)
 }
 
 /// Uses `write`, which every seccomp profile that lets a program print allows.

@@ -3,6 +3,8 @@
 use crate::support::{Node, container};
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
+use libseccomp::{ScmpAction, ScmpFilterContext, ScmpSyscall};
+use nix::libc;
 
 /// Prints what a shell has inherited.
 const INHERITED: &str = "busybox grep -E \
@@ -55,6 +57,52 @@ async fn every_exec_inherits_what_init_has() {
         assert!(of_init.contains("\n777\n") && of_init.contains("\n0\n1\n2\n3\n/dev/null\n"), "{of_init}");
         assert_eq!(first_exec, of_init, "{i}");
         assert_eq!(node.exec(&id, &script).await.0, of_init, "{i}");
+    }
+}
+
+/// Docker's default seccomp profile refuses it to a node in a container.
+#[test]
+fn processes_reach_their_cgroups_without_clone3() {
+    let check = async || {
+        let node = Node::new().await;
+        let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+        let mut config = container("main", "exec sleep 1000");
+        // It then has neither a cgroup namespace nor a filter of its own.
+        let security = config.linux.as_mut().unwrap().security_context.as_mut().unwrap();
+        security.privileged = true;
+        security.seccomp = None;
+        let id = node.create(&sandbox, config).await;
+        node.start(&id).await;
+        assert_eq!(node.exec(&id, "busybox grep Seccomp: /proc/1/status").await.0, "Seccomp:\t2\n");
+        let of_init = node.exec(&id, "cat /proc/1/cgroup").await.0;
+        assert!(of_init.lines().any(|line| line.starts_with("0::") && line.ends_with(&id)), "{of_init}");
+        assert_eq!(node.exec(&id, "cat /proc/self/cgroup").await.0, of_init);
+    };
+    // A filter applies to one thread, and to the threads and processes that it starts.
+    let filtered = std::thread::spawn(move || {
+        let mut filter = ScmpFilterContext::new(ScmpAction::Allow).unwrap();
+        filter.set_ctl_nnp(false).unwrap();
+        filter.add_rule(ScmpAction::Errno(libc::ENOSYS), ScmpSyscall::from_name("clone3").unwrap()).unwrap();
+        filter.load().unwrap();
+        tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(check());
+    });
+    filtered.join().unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_exec_reads_its_home_directory_from_a_mounted_passwd_file() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let passwd = node.dir.path().join("passwd");
+    std::fs::write(&passwd, "").unwrap();
+    let mut config = container("main", "exec sleep 1000");
+    let host_path = passwd.display().to_string();
+    config.mounts.push(Mount { container_path: "/etc/passwd".into(), host_path, ..Mount::default() });
+    let id = node.create(&sandbox, config).await;
+    node.start(&id).await;
+    for home in ["/first", "/second"] {
+        std::fs::write(&passwd, format!("root:x:0:0:root:{home}:/bin/sh\n")).unwrap();
+        assert_eq!(node.exec(&id, "echo $HOME").await.0.trim_end(), home);
     }
 }
 
