@@ -108,6 +108,8 @@ impl Target {
         cgroups: &Cgroups,
     ) -> Result<(OwnedFd, Pid), ShimError> {
         let program = self.plan.process.program(&request.args)?;
+        // The shim has not reaped init, so the PID is still init's. A child may be frozen until it is another's.
+        let init = open_pidfd(self.pid).map_err(ShimError::NotRunning)?;
         let is_in_v2 = Cell::new(false);
         let fork_intermediate = || {
             let forked = self.entrance.open_v2().and_then(|cgroup| {
@@ -125,7 +127,7 @@ impl Target {
                 let joined = cgroups.join(&self.cgroup, self.pid, std::process::id());
                 joined.failed_to("join the container's cgroup")?;
             }
-            self.enter(&stdio, to)?;
+            self.enter(init, &stdio, to)?;
             let run = || {
                 let Err(error) = self.become_process(&program, request.tty, stdio, to);
                 let message = error.to_string().chars().take(MESSAGE_CHARS_MAX).collect();
@@ -139,14 +141,15 @@ impl Target {
     }
 
     /// What needs the host's root comes before the user namespace.
-    fn enter(&self, stdio: &Stdio, to: &OwnedFd) -> Result<(), ShimError> {
+    fn enter(&self, init: OwnedFd, stdio: &Stdio, to: &OwnedFd) -> Result<(), ShimError> {
         if let Some(score) = &self.plan.oom_score_adj {
             // Lowering needs a capability that the host may withhold; the process then keeps the shim's score.
             let _ = open(c"/proc/self/oom_score_adj", OFlag::O_WRONLY | OFlag::O_CLOEXEC, Mode::empty())
                 .and_then(|file| write(file, score.as_bytes()));
         }
         let streams = [stdio.stdin.as_ref(), stdio.stdout.as_ref(), stdio.stderr.as_ref()];
-        let mut kept = [streams[0], streams[1], streams[2], Some(to)].map(|fd| fd.map(AsRawFd::as_raw_fd));
+        let mut kept =
+            [streams[0], streams[1], streams[2], Some(to), Some(&init)].map(|fd| fd.map(AsRawFd::as_raw_fd));
         // SAFETY: the others are the shim's, whose code this process never returns to.
         unsafe { close_all_but(&mut kept) }.failed_to("close the shim's descriptors")?;
         process::set_rlimits(self.plan.rlimits.as_deref())?;
@@ -154,13 +157,8 @@ impl Target {
             // So that a program may open /dev/stdout by name.
             let _ = nix::unistd::fchown(pipe, Some(self.uid), None);
         }
-        // SAFETY: a system call that makes a descriptor.
-        let pidfd = unsafe { libc::syscall(libc::SYS_pidfd_open, self.pid, 0) };
-        let number = i32::try_from(nix::Error::result(pidfd).map_err(ShimError::NotRunning)?).unwrap_or(-1);
-        // SAFETY: the descriptor was just made for us.
-        let pidfd = unsafe { OwnedFd::from_raw_fd(number) };
         let namespaces = CloneFlags::from_bits_retain(self.plan.namespaces);
-        setns(pidfd, namespaces).failed_to("enter the container's namespaces")?;
+        setns(init, namespaces).failed_to("enter the container's namespaces")?;
         if namespaces.contains(CloneFlags::CLONE_NEWUSER) {
             process::become_root()?;
         }
@@ -184,6 +182,14 @@ impl Target {
         keyring.join()?;
         Err(PreparedProcess::new(settings, filter.as_ref(), tty)?.execute(program))
     }
+}
+
+fn open_pidfd(pid: i32) -> nix::Result<OwnedFd> {
+    // SAFETY: a system call that makes a descriptor.
+    let pidfd = nix::Error::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
+    let number = i32::try_from(pidfd).unwrap_or(-1);
+    // SAFETY: the descriptor was just made for us.
+    Ok(unsafe { OwnedFd::from_raw_fd(number) })
 }
 
 /// Allocates nothing, and uses `write`, which every seccomp profile that lets a program print allows.
