@@ -1,4 +1,7 @@
 //! What the process of an exec shares with its container's init, and what it leaves in the shim. Needs root.
+#![allow(unsafe_code, reason = "leases have no safe wrapper")]
+
+use std::os::fd::AsRawFd;
 
 use crate::support::{Node, container};
 use isopod_cri::RuntimeService;
@@ -104,6 +107,29 @@ async fn each_exec_reads_its_home_directory_from_a_mounted_passwd_file() {
         std::fs::write(&passwd, format!("root:x:0:0:root:{home}:/bin/sh\n")).unwrap();
         assert_eq!(node.exec(&id, "echo $HOME").await.0.trim_end(), home);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn execs_that_time_out_before_their_program_runs_do_not_pile_up() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let program = node.dir.path().join("program");
+    // A descriptor for writing that another test's fork inherited would prevent the lease.
+    assert!(std::process::Command::new("cp").arg("/bin/busybox").arg(&program).status().unwrap().success());
+    let mut config = container("main", "exec sleep 1000");
+    let host_path = program.display().to_string();
+    config.mounts.push(Mount { container_path: "/program".into(), host_path, ..Mount::default() });
+    let id = node.create(&sandbox, config).await;
+    node.start(&id).await;
+    // A lease holds up `execve` for 45 seconds. Without an owner, nobody is sent SIGIO for it.
+    let leased = std::fs::File::open(&program).unwrap();
+    for (command, argument) in [(libc::F_SETLEASE, libc::F_WRLCK), (libc::F_SETOWN, 0)] {
+        // SAFETY: a system call on numbers.
+        assert_eq!(unsafe { libc::fcntl(leased.as_raw_fd(), command, argument) }, 0);
+    }
+    let error = try_exec(&node, &id, &["/program"], 1).await.unwrap_err();
+    assert!(error.contains("timed out"), "{error}");
+    node.until_exec(&id, "cat /proc/[0-9]*/comm | busybox grep -c isopod", "0\n").await;
 }
 
 /// A process may exit before the shim has read that it exists.
