@@ -19,13 +19,13 @@ use crate::error::{Context, Error};
 use crate::images::{ImageRecord, ImageStore, Usage};
 use crate::layer_format::LayerFormat;
 use crate::selinux::{Labels, mount_option, relabel};
-use crate::snapshotter::Snapshotter;
+use crate::snapshotter::{Snapshotter, VOLATILE, mount_writable};
 use crate::trees::{self, Depth};
 use crate::userns::{Mapping, Users};
 pub(crate) use native::CopyTime;
 
 /// The kernel takes mount options in one page.
-const OPTIONS_BYTES_MAX: usize = 4095;
+const OPTIONS_BYTES_MAX: usize = 4095 - VOLATILE.len();
 
 /// The directories of a container's root file system.
 #[derive(Debug, Clone)]
@@ -64,7 +64,7 @@ impl Snapshot {
         Usage { bytes: held.bytes.unsigned_abs(), inodes: held.files.unsigned_abs() }
     }
 
-    /// Creates and mounts the root filesystem.
+    /// Creates and mounts the root filesystem. It cannot be mounted a second time.
     pub(crate) fn mount(
         &self,
         store: &Layers<'_>,
@@ -208,10 +208,7 @@ fn overlay(
     };
     if let Some(dir) = &dir {
         let number = dir.as_raw_fd();
-        // Without `volatile`, each unmount would sync the whole filesystem of the data directory. A writable layer is
-        // never mounted again, so nothing needs it after a power failure.
-        options =
-            format!(",upperdir=/proc/self/fd/{number}/upper,workdir=/proc/self/fd/{number}/work,volatile");
+        options = format!(",upperdir=/proc/self/fd/{number}/upper,workdir=/proc/self/fd/{number}/work");
     } else if let [only] = lower.as_slice() {
         // Without an upper directory overlayfs needs two layers, so a single one is bind-mounted.
         return bind(Path::new(only), target, MsFlags::MS_RDONLY);
@@ -224,6 +221,9 @@ fn overlay(
     );
     if options.len() > OPTIONS_BYTES_MAX {
         return Err(Error::TooLarge(format!("{}: the image has too many layers", what())));
+    }
+    if dir.is_some() {
+        return mount_writable(target, &options).what(what);
     }
     mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options.as_str())).what(what)
 }

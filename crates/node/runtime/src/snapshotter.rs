@@ -14,6 +14,9 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
 
+/// What [`mount_writable`] adds to the options.
+pub(crate) const VOLATILE: &str = "volatile,";
+
 /// How root filesystems are built from image layers. The names are containerd's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Snapshotter {
@@ -128,15 +131,26 @@ fn mount_detached(dir: &Path, format: LayerFormat) -> Result<File, Error> {
     }
     let (opened, target) = (File::open(dir).what(what)?, dir.join("rootfs"));
     let at = format!("/proc/self/fd/{}", opened.as_raw_fd());
-    // Without `volatile`, the unmount would sync the whole filesystem, which takes seconds on a busy machine.
     let options = format!(
-        "lowerdir={at}/top:{at}/bottom,upperdir={at}/upper,workdir={at}/work,volatile{}",
+        "lowerdir={at}/top:{at}/bottom,upperdir={at}/upper,workdir={at}/work{}",
         format.mount_option()
     );
-    mount(Some("overlay"), &target, Some("overlay"), MsFlags::empty(), Some(options.as_str())).what(what)?;
+    mount_writable(&target, &options).what(what)?;
     let merged = File::open(&target);
     umount2(&target, MntFlags::MNT_DETACH).what(|| format!("unmount {}", target.display()))?;
     merged.what(what)
+}
+
+/// Mounts an overlay whose upper and work directories are never mounted again, which `volatile` forbids. Without that
+/// option the unmount syncs their whole filesystem, which takes seconds on a busy machine.
+pub(crate) fn mount_writable(target: &Path, options: &str) -> nix::Result<()> {
+    let with =
+        |options: &str| mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options));
+    match with(&format!("{VOLATILE}{options}")) {
+        // After a write error in any file of the filesystem, `volatile` is refused until something calls `syncfs`.
+        Err(nix::Error::EIO) => with(options),
+        mounted => mounted,
+    }
 }
 
 #[cfg(test)]
@@ -185,5 +199,24 @@ mod tests {
         let error = probe_overlay(dir.path(), Portable).unwrap_err();
         assert_eq!(error.to_string(), "overlayfs ignores whiteouts on this filesystem");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn an_overlay_is_mounted_after_a_write_error_of_the_disk() {
+        // A thinly provisioned disk, whose pool is full for a moment.
+        const SCRIPT: &str = "mount --make-rprivate /; mkdir pool disk; mount -t tmpfs -o size=16m pool pool
+            truncate -s 64M pool/image; mkfs.ext4 -qF -O ^has_journal pool/image
+            mount -o loop,errors=continue pool/image disk
+            if dd if=/dev/zero of=disk/large bs=1M count=32 conv=fsync; then exit 1; fi
+            mount -o remount,size=128m pool; rm disk/large";
+        let dir = tempfile::tempdir().unwrap();
+        let in_own_namespace = || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+            let mut shell = std::process::Command::new("sh");
+            let output = shell.args(["-ec", SCRIPT]).current_dir(dir.path()).output().unwrap();
+            assert!(output.status.success(), "{output:?}");
+            probe_overlay(&dir.path().join("disk"), Overlay).unwrap();
+        };
+        std::thread::scope(|scope| scope.spawn(in_own_namespace).join()).unwrap();
     }
 }
