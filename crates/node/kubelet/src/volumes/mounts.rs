@@ -157,10 +157,19 @@ pub(crate) fn below(root: &Path) -> Vec<PathBuf> {
     if outermost(root).is_some_and(|points| points.is_empty()) {
         return Vec::new();
     }
-    let mut out = isopod_host::mounts::points_below(&resolve_parent(root)).unwrap_or_default();
+    listed_below(root).unwrap_or_default()
+}
+
+/// As [`below`], from the mount table. A table that cannot be read must not pass for an empty one before a removal.
+fn listed_below(root: &Path) -> Result<Vec<PathBuf>, MountError> {
+    let mut out = isopod_host::mounts::points_below(&resolve_parent(root)).map_err(|source| MountError {
+        what: "list the mounts below",
+        path: root.to_owned(),
+        source,
+    })?;
     out.reverse();
     out.sort_by_key(|p| std::cmp::Reverse(p.components().count()));
-    out
+    Ok(out)
 }
 
 /// The mount points at or below a path that are inside no other, resolved; `None` for a large tree or after an error.
@@ -205,7 +214,7 @@ pub(crate) fn unmount_below(root: &Path) -> Result<(), MountError> {
         match outermost(root) {
             Some(points) if points.is_empty() => return Ok(()),
             Some(points) if points.iter().all(unmount_plainly) => {}
-            Some(_) | None => return unmount(&below(root)),
+            Some(_) | None => return unmount(&listed_below(root)?),
         }
     }
 }
@@ -225,7 +234,7 @@ pub fn unmount_within(directory: &Path) -> Result<(), MountError> {
 /// An unmount failed.
 pub fn unmount_within_except(directory: &Path, kept: &[PathBuf]) -> Result<(), MountError> {
     let directory = &resolve(directory);
-    let mut paths = below(directory);
+    let mut paths = listed_below(directory)?;
     paths.retain(|path| path != directory && !kept.iter().any(|kept| kept.starts_with(path)));
     unmount(&paths)
 }
@@ -255,7 +264,11 @@ fn unmount(paths: &[PathBuf]) -> Result<(), MountError> {
 
 /// Removes a directory tree that holds no mount; refuses if one is left, since it might be the user's data.
 pub(crate) fn remove_tree(root: &Path) -> io::Result<()> {
-    if let Some(left) = below(root).first() {
+    let mounted = match outermost(root) {
+        Some(points) => points,
+        None => listed_below(root).map_err(io::Error::other)?,
+    };
+    if let Some(left) = mounted.first() {
         return Err(io::Error::other(format!("{} is still mounted", left.display())));
     }
     isopod_dir_tree::remove(root)
@@ -290,19 +303,41 @@ mod tests {
         fs::create_dir(&outside).unwrap();
         fs::write(&file, "").unwrap();
         symlink(&outside, pod.join("link")).unwrap();
-        // The mount namespace is this thread's alone.
-        let left = std::thread::spawn(move || {
-            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
-            let none = None::<&str>;
-            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
-            for path in [Path::new("/proc"), &volume, &volume, &outside] {
-                mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), none).unwrap();
+        let left = without_mount_table(move || {
+            for path in [&volume, &volume, &outside] {
+                mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::empty(), None::<&str>).unwrap();
             }
             bind(&file, &file).unwrap();
             unmount_below(&pod).unwrap();
             [volume, file, outside].map(|path| is_mount_point(&path))
         });
-        assert_eq!(left.join().unwrap(), [false, false, true]);
+        assert_eq!(left, [false, false, true]);
+    }
+
+    #[test]
+    fn an_unreadable_mount_table_does_not_pass_for_an_empty_one() {
+        let dir = SymlinkedDir::new();
+        let (pod, volume, data) = (dir.at("real/pod"), dir.at("real/pod/volume"), dir.at("real/data"));
+        fs::create_dir_all(data.join("nested")).unwrap();
+        let refused = without_mount_table(|| {
+            bind(&data, &volume).unwrap();
+            assert!(remove_tree(&volume).is_err() && data.join("nested").exists());
+            tmpfs(&volume.join("nested"), None).unwrap();
+            [unmount_below(&pod).is_err(), unmount_within(&pod).is_err()]
+        });
+        assert_eq!(refused, [true, true]);
+    }
+
+    /// Runs `test` on a thread with its own mount namespace, in which `/proc` is empty.
+    fn without_mount_table<T: Send>(test: impl FnOnce() -> T + Send) -> T {
+        let in_own_namespace = || {
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+            let none = None::<&str>;
+            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+            mount(Some("tmpfs"), "/proc", Some("tmpfs"), MsFlags::empty(), none).unwrap();
+            test()
+        };
+        std::thread::scope(|scope| scope.spawn(in_own_namespace).join()).unwrap()
     }
 
     /// A directory `real` and a symlink `link` to it.
