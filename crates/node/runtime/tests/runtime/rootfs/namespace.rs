@@ -6,11 +6,12 @@ use std::process::Command;
 
 use isopod_cri::v1::*;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::host::{self, Cgroups};
 use super::observe::assert_same;
-use super::{Pod, SLEEP, bidirectional, privileged, with_mount_identities};
+use super::{Pod, SLEEP, bidirectional, from_host, privileged, with_mount_identities};
 use crate::support::container;
 use crate::userns::with_users;
 
@@ -82,6 +83,49 @@ fn only_a_container_with_hooks_copies_the_mounts_of_the_host() {
             copying.push(kind);
         }
         assert_eq!(copying, ["hooks"]);
+    });
+}
+
+#[test]
+fn checked_volumes_propagate_as_each_asks_in_a_container_with_hooks() {
+    host::run(Cgroups::Machine, async {
+        let pod = Pod::new().await;
+        fs::create_dir(pod.path("volume")).unwrap();
+        let volume = |target: &str| pod.volume("volume", target);
+        let mounts = vec![volume("/none"), from_host(volume("/slave")), bidirectional(volume("/shared"))];
+        let id = pod.create(with_mount_identities(privileged(mounts))).await;
+        add_hook(&pod, &id);
+        let before = pod.host();
+        pod.start(&id).await.unwrap();
+        assert_same("the host", &before, &pod.host());
+        let script =
+            "for v in none slave shared; do busybox mkdir /$v/$v; mount -t tmpfs t /$v/$v; : > /$v/$v/f; done
+            for v in none slave shared; do test -e /$v/shared/f && echo $v; done";
+        assert_eq!(pod.node.exec(&id, script).await.0, "slave\nshared\n");
+        let on_host = ["none", "slave", "shared"].map(|name| pod.path(&format!("volume/{name}/f")).exists());
+        assert_eq!(on_host, [false, false, true]);
+    });
+}
+
+#[test]
+fn a_pod_keeps_no_other_filesystem_of_the_host_busy() {
+    host::run(Cgroups::Machine, async {
+        // Below a private mount, so that the unmount reaches no copy.
+        mount(NONE, "/dev/shm", NONE, MsFlags::MS_PRIVATE, NONE).unwrap();
+        let disk = Path::new("/dev/shm/disk");
+        host::tmpfs(disk);
+        let watcher = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC).unwrap();
+        watcher.add_watch(disk, AddWatchFlags::IN_DELETE_SELF).unwrap();
+        let pod = Pod::new().await;
+        let id = pod.create(container("main", SLEEP)).await;
+        pod.start(&id).await.unwrap();
+        umount2(disk, MntFlags::empty()).unwrap();
+        // The event comes with the end of the filesystem's last mount in any namespace.
+        let is_released = || {
+            let events = watcher.read_events().unwrap_or_default();
+            events.iter().any(|event| event.mask.contains(AddWatchFlags::IN_UNMOUNT))
+        };
+        pod.node.until("the filesystem is released", is_released).await;
     });
 }
 
