@@ -115,6 +115,13 @@ impl Request {
         Self::new(RouteNetlinkMessage::SetLink(link), 0, format!("set the group of {name}"))
     }
 
+    /// Fails if a link group has a link, and changes nothing. A dump cannot select a group, so this sets the MTU of the group's
+    /// links to -1, which the kernel refuses for any link.
+    pub(crate) fn require_empty_group(group: u32) -> Self {
+        let links = LinkMessageBuilder::<LinkUnspec>::new().link_group(group).mtu(u32::MAX).build();
+        Self::new(RouteNetlinkMessage::NewLink(links), 0, format!("use link group {group}"))
+    }
+
     /// Removes all links of a group.
     pub(crate) fn remove_group(group: u32) -> Self {
         let links = LinkMessageBuilder::<LinkUnspec>::new().link_group(group).build();
@@ -234,6 +241,21 @@ mod tests {
             // Too small for IPv6.
             run("ip link set one mtu 1000");
             socket.send(Request::forbid_link_local("one")).unwrap();
+        });
+    }
+
+    #[test]
+    fn a_link_group_is_empty_again_after_its_removal() {
+        isolated(|| {
+            let socket = BlockingSocket::open().unwrap();
+            let is_empty = || socket.send(Request::require_empty_group(7)).is_ok();
+            run("ip link add one type veth peer name other");
+            assert!(is_empty());
+            socket.send(Request::set_group("one", 7)).unwrap();
+            assert!(!is_empty());
+            assert!(run("ip link show dev one").contains("mtu 1500"));
+            socket.send(Request::remove_group(7)).unwrap();
+            assert!(is_empty() && socket.send(Request::settle("one")).is_err());
         });
     }
 }

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::Range;
 use std::os::fd::{AsRawFd, RawFd};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -24,8 +25,8 @@ use tokio::sync::oneshot;
 const POD_LINK: &str = "eth0";
 /// The most changes in a batch, during which the next one waits, and other programs may wait for RTNL.
 const BATCH_MAX: usize = 64;
-/// The link group of links that are about to be removed: "isop" in ASCII.
-const REMOVAL_GROUP: u32 = 0x6973_6f70;
+/// The link groups for links that are about to be removed, from "isop" in ASCII. One that has a link already is passed over.
+const REMOVAL_GROUPS: Range<u32> = 0x6973_6f70..0x6973_6f78;
 
 /// A veth pair to be created: one end in the bridge, the other in a network namespace.
 pub(crate) struct Veth<'a> {
@@ -160,15 +161,22 @@ impl Removal {
     }
 }
 
+/// A group may have links of another program, or those of a process that crashed before it removed them.
+fn empty_group(socket: &BlockingSocket) -> Option<u32> {
+    let mut groups = REMOVAL_GROUPS;
+    groups.find(|group| socket.send(Request::require_empty_group(*group)).is_ok())
+}
+
 fn remove_all(pods: &[Removal]) -> Vec<Result<(), Error>> {
     // Only a shortcut: a link that it misses is removed by name, which reports the error.
     if pods.len() > 1
         && let Ok(socket) = BlockingSocket::open()
+        && let Some(group) = empty_group(&socket)
     {
         for pod in pods {
-            let _ = socket.send(Request::set_group(&pod.link, REMOVAL_GROUP));
+            let _ = socket.send(Request::set_group(&pod.link, group));
         }
-        let _ = socket.send(Request::remove_group(REMOVAL_GROUP));
+        let _ = socket.send(Request::remove_group(group));
     }
     pods.iter().map(Removal::finish).collect()
 }
@@ -290,13 +298,17 @@ mod tests {
             let pods =
                 Vec::from_iter(pods.map(|((link, host), netns)| connection(link, &netns.path(), host)));
             assert!(connect_all(&pods).iter().all(Result::is_ok));
-            // As after a crash between two requests. Only the removal of the group can remove this one.
-            run("ip link add leftover type veth peer name other");
-            BlockingSocket::open().unwrap().send(Request::set_group("leftover", REMOVAL_GROUP)).unwrap();
+            // Another program's link, and two pods that a process marked before it crashed.
+            run("ip link add foreign type veth peer name other");
+            let (socket, first) = (BlockingSocket::open().unwrap(), REMOVAL_GROUPS.start);
+            for (link, group) in [("foreign", first), ("pod-a", first + 1), ("pod-b", first + 1)] {
+                socket.send(Request::set_group(link, group)).unwrap();
+            }
+            assert_eq!(empty_group(&socket), Some(first + 2));
             let results = remove_all(&[removal("pod-a", 2), removal("gone", 9), removal("pod-c", 4)]);
             assert!(results.iter().all(Result::is_ok), "{results:?}");
-            let exists = ["pod-a", "pod-b", "pod-c", "leftover"].map(|link| index(link).is_ok());
-            assert_eq!(exists, [false, true, false, false]);
+            let exists = ["pod-a", "pod-b", "pod-c", "foreign"].map(|link| index(link).is_ok());
+            assert_eq!(exists, [false, true, false, true]);
             assert_eq!(run("ip -4 neighbour show nud permanent").split(' ').next(), Some("10.42.0.3"));
             assert_eq!(run("ip -4 neighbour show nud permanent").lines().count(), 1);
         });
