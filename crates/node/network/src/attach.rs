@@ -12,7 +12,6 @@ use isopod_cri::{PodNetwork, PodNetworkRequest};
 use isopod_netfilter::nftables::Script;
 use std::fs::File;
 use std::net::IpAddr;
-use std::sync::atomic::Ordering;
 
 /// Marks a link as being removed on purpose, until it is dropped.
 struct Detaching<'a> {
@@ -35,7 +34,9 @@ impl Drop for Detaching<'_> {
 
 impl Network {
     async fn connect(&self, request: &PodNetworkRequest, lease: &Lease, ips: &[IpAddr]) -> Result<(), Error> {
-        self.change_sources(sources::pod(Verb::Add, &lease.link, ips.iter().copied())).await?;
+        self.queue_sources(sources::pod(Verb::Add, &lease.link, ips.iter().copied()));
+        // Before the link exists, since the queue may also have the removal of host ports that lead to its addresses.
+        self.apply_queued_rules().await?;
         let (ranges, path) = (self.pod_cidrs(), &request.netns_path);
         let with_gateway = |ip: &IpAddr| {
             let range = ranges.iter().find(|range| range.contains(ip)).ok_or(Error::PodCidrChanged)?;
@@ -61,7 +62,10 @@ impl Network {
         }
         let mut ports = Script::default();
         ips.iter().for_each(|ip| rules::host_ports(&mut ports, Verb::Add, *ip, lease));
-        self.change_rules(ports).await?;
+        if !ports.is_empty() {
+            self.queue_rules(ports);
+            self.apply_queued_rules().await?;
+        }
         self.loopback.open(lease, ips);
         if udp::has_ports(lease) {
             self.end_stale_udp().await;
@@ -72,30 +76,38 @@ impl Network {
     async fn disconnect(&self, sandbox_id: &str) -> Result<(), Error> {
         let link = link_name(sandbox_id);
         let _detaching = Detaching::begin(self, &link);
-        let held: Vec<(IpAddr, Lease)> = {
+        let (ips, has_udp_ports) = {
             let addresses = self.addresses();
-            let mine = addresses.leases().iter().filter(|(_, lease)| lease.sandbox_id == sandbox_id);
-            mine.map(|(ip, lease)| (*ip, lease.clone())).collect()
+            let ips = addresses.of(sandbox_id);
+            let has_udp_ports = ips.iter().filter_map(|ip| addresses.leases().get(ip)).any(udp::has_ports);
+            (ips, has_udp_ports)
         };
-        let ips = Vec::from_iter(held.iter().map(|(ip, _)| *ip));
         // Before the lease ends, so that no two links ever answer for one address.
-        self.veths.apply(Change::Remove(Removal { link: link.clone(), ips: ips.clone() })).await?;
-        let mut ports = Script::default();
-        held.iter().for_each(|(ip, lease)| rules::host_ports(&mut ports, Verb::Delete, *ip, lease));
-        // Remove host ports before the lease, or they would lead to the next pod that gets the IP.
+        self.veths.apply(Change::Remove(Removal { link: link.clone(), ips })).await?;
         self.close_host_ports(sandbox_id);
-        let unruled =
-            if ports.is_empty() || self.ruleless.is_some() { Ok(()) } else { self.apply(ports).await };
-        self.addresses().release(sandbox_id)?;
-        self.change_sources(sources::pod(Verb::Delete, &link, ips)).await?;
-        // A detach that is repeated after a failure here no longer finds the lease.
-        if unruled.is_err() || self.has_stale_rules.load(Ordering::Relaxed) {
-            self.write_rules().await?;
-        }
-        if self.ruleless.is_none() && held.iter().any(|(_, lease)| udp::has_ports(lease)) {
+        let released = self.release(sandbox_id);
+        // Also without a lease, which a detach that is repeated after a failure here no longer finds.
+        self.apply_queued_rules().await?;
+        if self.ruleless.is_none() && has_udp_ports {
             self.end_stale_udp().await;
         }
-        Ok(())
+        released
+    }
+
+    /// Ends a sandbox's leases and queues the removal of their rules, under one lock. A rewrite of all rules therefore cannot
+    /// bring a host port back, and the updates for the next pod with its address or port come later in the queue.
+    fn release(&self, sandbox_id: &str) -> Result<(), Error> {
+        let mut addresses = self.addresses();
+        let own = addresses.leases().iter().filter(|(_, lease)| lease.sandbox_id == sandbox_id);
+        let held: Vec<(IpAddr, Lease)> = own.map(|(ip, lease)| (*ip, lease.clone())).collect();
+        let released = addresses.release(sandbox_id);
+        for (ip, lease) in held.iter().filter(|(ip, _)| !addresses.leases().contains_key(ip)) {
+            let mut ports = Script::default();
+            rules::host_ports(&mut ports, Verb::Delete, *ip, lease);
+            self.queue_rules(ports);
+            self.queue_sources(sources::pod(Verb::Delete, &lease.link, [*ip]));
+        }
+        released
     }
 }
 

@@ -74,12 +74,12 @@ pub struct Network {
     pub(crate) loopback: LoopbackPorts,
     /// Held while rules are written, so that full and incremental updates stay in order.
     rules: tokio::sync::Mutex<OwnTables>,
-    /// The anti-spoofing updates for the next transaction. Bounded by the pods that start or stop at once.
-    queued_sources: parking_lot::Mutex<Script>,
+    /// The updates of host ports and anti-spoofing for the next transaction. Bounded by the pods that start or stop at once.
+    queued_rules: parking_lot::Mutex<Script>,
     /// Whether the kernel enforces pods' source addresses (anti-spoofing).
     guards_sources: AtomicBool,
     /// The last rewrite of all rules failed, so the kernel may have rules of pods that are gone.
-    pub(crate) has_stale_rules: AtomicBool,
+    has_stale_rules: AtomicBool,
     /// Held while the bridge is changed.
     pub(crate) bridge: tokio::sync::Mutex<()>,
     /// Shared while a pod is attached or detached, and exclusive while the leases must match the links.
@@ -91,6 +91,7 @@ pub struct Network {
     pub(crate) link_lost: Notify,
     /// The netlink socket for rules and conntrack.
     pub(crate) netfilter: tokio::sync::Mutex<Netlink>,
+    pub(crate) udp_sweeps: udp::Sweeps,
     /// Whether a failure to delete conntrack entries has been logged.
     pub(crate) untracked_logged: AtomicBool,
     /// What the [routes](crate::routes) to other nodes should cover.
@@ -140,9 +141,10 @@ impl Network {
                 attaching: tokio::sync::RwLock::default(),
                 veths: VethQueue::default(),
                 detaching: parking_lot::Mutex::default(),
-                queued_sources: parking_lot::Mutex::default(),
+                queued_rules: parking_lot::Mutex::default(),
                 link_lost: Notify::new(),
                 netfilter: tokio::sync::Mutex::default(),
+                udp_sweeps: udp::Sweeps::default(),
                 untracked_logged: AtomicBool::new(false),
                 routed: crate::RoutedCidrs::default(),
                 mtu: AtomicU32::new(0),
@@ -188,7 +190,8 @@ impl Network {
             self.save_ranges(&ranges)?;
             if let Some(first) = gateways.first() {
                 *self.guarded_gateway.lock() = Some(first.addr());
-                self.change_sources(sources::gateway(first.addr())).await?;
+                self.queue_sources(sources::gateway(first.addr()));
+                self.apply_queued_rules().await?;
             }
             tracing::info!(?gateways, "pod network is ready");
             self.ranges.send_replace(ranges);
@@ -392,44 +395,42 @@ impl Network {
         Ok(())
     }
 
-    pub(crate) async fn apply(&self, script: Script) -> Result<(), NftablesError> {
+    async fn apply(&self, script: Script) -> Result<(), NftablesError> {
         isopod_netfilter::apply(&mut *self.netfilter.lock().await, script).await
     }
 
-    /// Updates the source addresses that pods may use, in one transaction with the updates that have queued up during the
-    /// previous one. Rewrites all rules if the kernel's differ from the expected ones.
-    pub(crate) async fn change_sources(&self, script: Script) -> Result<(), Error> {
-        if self.ruleless.is_some() || !self.guards_sources.load(Ordering::Relaxed) || script.is_empty() {
-            return Ok(());
+    /// Queues an update of the rules. The leases already include the change.
+    pub(crate) fn queue_rules(&self, script: Script) {
+        if self.ruleless.is_none() {
+            self.queued_rules.lock().commands.extend(script.commands);
         }
-        self.queued_sources.lock().commands.extend(script.commands);
-        let mut tables = self.rules.lock().await;
-        // They stay in the queue until their outcome is known, since this call may be cancelled.
-        let batch = self.queued_sources.lock().clone();
-        let count = batch.commands.len();
-        let applied = self.apply(batch).await;
-        if let Err(error) = &applied {
-            tracing::warn!(%error, "failed to update anti-spoofing rules, rewriting all of them");
-        }
-        // Stale rules may lack this update, if it was in an earlier call's batch.
-        let is_current = applied.is_ok() && !self.has_stale_rules.load(Ordering::Relaxed);
-        let result = if is_current { Ok(()) } else { self.write_rules_locked(&mut tables).await };
-        self.queued_sources.lock().commands.drain(..count);
-        result
     }
 
-    /// Applies a change of host ports. Rewrites all rules if the kernel's differ from the expected ones; the leases
-    /// already include the change.
-    pub(crate) async fn change_rules(&self, script: Script) -> Result<(), Error> {
-        if script.is_empty() {
+    /// The same for the source addresses that pods may use.
+    pub(crate) fn queue_sources(&self, script: Script) {
+        if self.guards_sources.load(Ordering::Relaxed) {
+            self.queue_rules(script);
+        }
+    }
+
+    /// Applies all queued updates in one transaction. Rewrites all rules if the kernel's differ from the expected ones.
+    pub(crate) async fn apply_queued_rules(&self) -> Result<(), Error> {
+        if self.ruleless.is_some() {
             return Ok(());
         }
         let mut tables = self.rules.lock().await;
-        if let Err(error) = self.apply(script).await {
-            tracing::warn!(error = %error, "failed to update host port rules, rewriting all of them");
-            self.write_rules_locked(&mut tables).await?;
+        // They stay in the queue until their outcome is known, since this call may be cancelled.
+        let batch = self.queued_rules.lock().clone();
+        let count = batch.commands.len();
+        let applied = if count == 0 { Ok(()) } else { self.apply(batch).await };
+        if let Err(error) = &applied {
+            tracing::warn!(%error, "failed to update pod network rules, rewriting all of them");
         }
-        Ok(())
+        // Stale rules may lack the caller's update, if it was in an earlier call's batch.
+        let is_current = applied.is_ok() && !self.has_stale_rules.load(Ordering::Relaxed);
+        let result = if is_current { Ok(()) } else { self.write_rules_locked(&mut tables).await };
+        self.queued_rules.lock().commands.drain(..count);
+        result
     }
 
     fn range_file(&self) -> PathBuf {

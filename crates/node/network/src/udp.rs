@@ -10,7 +10,7 @@ use ipnet::IpNet;
 use isopod_netfilter::conntrack;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// The node's UDP host ports and their pods.
 struct Ports {
@@ -57,10 +57,36 @@ pub(crate) fn has_ports(lease: &Lease) -> bool {
     lease.host_ports.iter().any(|port| port.protocol == "udp")
 }
 
+/// Lets the pods that start or stop together share a sweep. The kernel walks the buckets of all namespaces to list conntrack
+/// entries, which takes milliseconds even if there are none, and no rule changes meanwhile.
+#[derive(Debug, Default)]
+pub(crate) struct Sweeps {
+    requested: AtomicU64,
+    /// The requests that preceded the last completed sweep. Locked during a sweep.
+    served: tokio::sync::Mutex<u64>,
+}
+
+impl Sweeps {
+    /// Returns after a sweep that began after this call: this one, or another caller's.
+    async fn share(&self, sweep: impl Future<Output = ()>) {
+        let own = self.requested.fetch_add(1, Ordering::SeqCst) + 1;
+        let mut served = self.served.lock().await;
+        if *served < own {
+            let requested = self.requested.load(Ordering::SeqCst);
+            sweep.await;
+            *served = requested;
+        }
+    }
+}
+
 impl Network {
     /// Deletes conntrack entries that disagree with the host ports. Call after the rules change. A failure is logged
     /// once and does not fail the pod.
     pub(crate) async fn end_stale_udp(&self) {
+        self.udp_sweeps.share(self.sweep_udp()).await;
+    }
+
+    async fn sweep_udp(&self) {
         let node = match links::own_addresses(&self.handle).await {
             Ok(node) => node,
             Err(error) => return self.warn_conntrack_failure(&error.report()),
@@ -137,5 +163,25 @@ mod tests {
             let got = ports.is_stale(to.parse().unwrap(), answered_by.parse().unwrap());
             assert_eq!(got, stale, "{to} answered by {answered_by}");
         }
+    }
+
+    #[tokio::test]
+    async fn callers_that_arrive_during_a_sweep_share_the_next_unless_it_is_cancelled() {
+        use futures::FutureExt as _;
+        let (sweeps, begun) = (Sweeps::default(), AtomicU64::new(0));
+        let gate = tokio::sync::Semaphore::new(0);
+        let sweep = async || {
+            begun.fetch_add(1, Ordering::SeqCst);
+            gate.acquire().await.unwrap().forget();
+        };
+        let mut calls = Vec::from_iter((0..4).map(|_| Box::pin(sweeps.share(sweep()))));
+        assert!(calls.iter_mut().all(|call| call.now_or_never().is_none()));
+        gate.add_permits(1);
+        calls.remove(0).await;
+        assert!(calls.remove(0).now_or_never().is_none());
+        gate.add_permits(2);
+        futures::future::join_all(calls).await;
+        // The first caller's, the cancelled one, and one for the last two callers.
+        assert_eq!(begun.load(Ordering::SeqCst), 3);
     }
 }
