@@ -28,6 +28,8 @@ const VERSION: u32 = 1;
 pub(crate) const FILES: [&str; 2] = ["record.json", "config.pb"];
 /// The exit code of a container whose exit nobody has seen, as in containerd.
 const UNKNOWN_EXIT_CODE: i32 = 255;
+/// The kernel writes a file out after 30 seconds, so a record of less than this age is not on the disk yet, as a rule.
+const NEW_NANOS: i64 = 20_000_000_000;
 
 /// A sandbox.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -90,6 +92,11 @@ impl ContainerRecord {
         self.started_at > 0 && self.finished_at == 0
     }
 
+    /// Whether it [is new](is_new). The record of an exit may have been synced.
+    pub(crate) fn is_new(&self, now: i64) -> bool {
+        self.finished_at == 0 && is_new(self.created_at, now)
+    }
+
     /// Records the start. Returns false if it was known.
     pub(crate) fn start(&mut self, pid: i32, at: i64) -> bool {
         if self.started_at != 0 {
@@ -138,7 +145,12 @@ pub(crate) fn save<T: Serialize>(dir: &Path, record: &T) -> Result<(), Error> {
     save_with(dir, record, |path, bytes| atomic::write(path, bytes, Options::VOLATILE))
 }
 
-/// The same for a sandbox or container that is so new that a power failure would lose its configuration anyway.
+/// Whether a sandbox or container is so new that a power failure would lose its configuration anyway.
+pub(crate) fn is_new(created_at: i64, now: i64) -> bool {
+    (0..NEW_NANOS).contains(&now.saturating_sub(created_at))
+}
+
+/// Like [`save`] for a record that [is new](is_new). A power failure may leave it empty, and recovery then removes it.
 pub(crate) fn save_new<T: Serialize>(dir: &Path, record: &T) -> Result<(), Error> {
     save_with(dir, record, atomic::write_lazily)
 }
@@ -345,5 +357,13 @@ mod tests {
         };
         let [first, same, other] = [1, 1, 2].map(saved).map(|file| file.metadata().unwrap().ino());
         assert!(first == same && same != other);
+    }
+
+    #[test]
+    fn a_record_that_may_be_on_the_disk_is_not_new() {
+        let running = ContainerRecord { created_at: 10, started_at: 11, ..ContainerRecord::default() };
+        // After the clock was set back, at the start, and when a later release rewrites it.
+        assert_eq!([9, 11, 10 + NEW_NANOS].map(|now| running.is_new(now)), [false, true, false]);
+        assert!(!ContainerRecord { finished_at: 12, ..running }.is_new(12));
     }
 }

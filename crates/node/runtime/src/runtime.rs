@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cgroup::Cgroups;
 use crate::client::ShimClient;
+use crate::clock::now;
 use crate::error::{Context, Error};
 use crate::filter_cache::FilterCache;
 use crate::handlers::Handlers;
@@ -22,7 +23,7 @@ use crate::images::{ImageStore, NodeImages, Registries, SharedStores};
 use crate::index::{Index, Key};
 use crate::launcher::Launcher;
 use crate::names::PendingNames;
-use crate::record::{ContainerRecord, SandboxRecord, bundles, make_bundles, save, save_new};
+use crate::record::{ContainerRecord, SandboxRecord, bundles, is_new, make_bundles, save, save_new};
 use crate::selinux;
 use crate::snapshotter::Snapshotter;
 use crate::spec::Node;
@@ -32,9 +33,6 @@ use crate::usage::CpuSample;
 
 /// How many events a subscriber may lag. One that lags further must relist, as it does at startup.
 const EVENTS_MAX: usize = 4096;
-
-/// A container that starts this soon after its creation has no record on the disk yet, as a rule.
-const NEW_CONTAINER_NANOS: i64 = 5_000_000_000;
 
 /// Runtime configuration.
 #[derive(Clone)]
@@ -323,7 +321,11 @@ impl Sandbox {
     pub(crate) fn update_new(&self, change: impl FnOnce(&mut SandboxRecord)) -> Result<(), Error> {
         let mut record = self.record.lock();
         change(&mut record);
-        save_new(&self.dir, &*record)
+        if is_new(record.created_at, now()) {
+            save_new(&self.dir, &*record)
+        } else {
+            save(&self.dir, &*record)
+        }
     }
 }
 
@@ -341,8 +343,9 @@ impl Container {
     pub(crate) fn update(&self, change: impl FnOnce(&mut ContainerRecord)) {
         let mut record = self.record.lock();
         change(&mut record);
-        let is_new = record.finished_at == 0 && record.started_at - record.created_at < NEW_CONTAINER_NANOS;
-        if let Err(e) = if is_new { save_new(&self.dir, &*record) } else { save(&self.dir, &*record) } {
+        let saved =
+            if record.is_new(now()) { save_new(&self.dir, &*record) } else { save(&self.dir, &*record) };
+        if let Err(e) = saved {
             tracing::warn!(container = self.id, "failed to save container record: {e}");
         }
     }
