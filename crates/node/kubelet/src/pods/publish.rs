@@ -80,7 +80,7 @@ struct Writer {
     pods: Arc<Pods>,
     shared: Arc<PodShared>,
     stored: StoredStatus,
-    /// The newest resource version that the watch had delivered when the final deletion was accepted.
+    /// The newest resource version that was known when the final deletion was accepted.
     deleted_after: Option<u64>,
 }
 
@@ -91,7 +91,14 @@ impl Writer {
         let name = pod.name().to_owned();
         let namespace = pod.namespace();
         let api: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let previous = self.stored.watched;
         self.stored.watched(&pod);
+        // A restore of the store undoes the deletion. The watch then goes backwards, or shows a newer pod with a grace period.
+        let (watched, has_grace) =
+            (self.stored.watched, pod.metadata().deletion_grace_period_seconds() != Some(0));
+        if self.deleted_after.is_some_and(|version| watched < previous || (watched > version && has_grace)) {
+            self.deleted_after = None;
+        }
         // The response may show another writer's change that the watch has not delivered yet.
         for _ in 0..PATCHES_MAX {
             let diff = difference(&self.stored.status, &report.status);
@@ -119,9 +126,8 @@ impl Writer {
             self.shared.view.write().is_end_reported = is_end_reported;
             self.pods.touch();
         }
-        // The watch's echo of a status patch causes another report. Only a restored store can bring the pod back.
-        let is_deleted = self.deleted_after.is_some_and(|version| self.stored.watched >= version);
-        if report.finished && !is_deleted {
+        // The watch's echo of a status patch causes another report.
+        if report.finished && self.deleted_after.is_none() {
             let params = DeleteParams {
                 grace_period_seconds: Some(0),
                 preconditions: Some(Preconditions { uid: Some(uid), resource_version: None }),
@@ -129,7 +135,7 @@ impl Writer {
             };
             match api.delete(&name, &params).await {
                 Err(error) if !gone(&error) => return Err(error),
-                _ => self.deleted_after = Some(self.stored.watched),
+                _ => self.deleted_after = Some(self.stored.version),
             }
         }
         Ok(())
@@ -299,8 +305,12 @@ mod tests {
             stored: StoredStatus::default(),
             deleted_after: None,
         };
-        for (version, wanted) in [("5", 1), ("6", 1), ("3", 2)] {
-            let metadata = json!({"namespace": "n", "name": "p", "uid": "1", "resourceVersion": version});
+        // The deletion, another report, a finalizer keeps the pod, and two restores.
+        for (version, grace, wanted) in
+            [("5", 30_i64, 1), ("5", 30, 1), ("9", 0, 1), ("7", 30, 2), ("12", 30, 3)]
+        {
+            let metadata = json!({"namespace": "n", "name": "p", "uid": "1", "resourceVersion": version,
+                "deletionGracePeriodSeconds": grace});
             shared.change(|desired| desired.pod = Arc::new(Pod::from_json(json!({"metadata": metadata}))));
             writer.write(&Report { finished: true, ..Report::default() }).await.unwrap();
             assert_eq!(requests.load(Ordering::Relaxed), wanted, "{version}");

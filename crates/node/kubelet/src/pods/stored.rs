@@ -13,7 +13,7 @@ pub(super) struct StoredStatus {
     pub(super) status: PodStatus,
     /// A patch that is known not to change this status, because the API server drops or rewrites what it sets.
     pub(super) ineffective: Map,
-    version: u64,
+    pub(super) version: u64,
     /// The resource version that the watch delivered last.
     pub(super) watched: u64,
 }
