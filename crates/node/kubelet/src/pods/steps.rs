@@ -232,7 +232,9 @@ async fn run_sandbox(
     kubelet.retired_logs.remove_now(PodLogs::of(&kubelet.config), &logs);
     PodLogs::of(&kubelet.config).create(&logs).map_err(FsError::create(logs.as_ref()))?;
     sandbox_config::prepare_dns(&kubelet.sandboxes, pod).await?;
-    kubelet.kept_logs.prepare(&kubelet.client, pod);
+    let pods = kubelet.pods.clone();
+    let exists = move |uid: &str| pods.get(uid).is_some_and(|known| !known.is_removed());
+    kubelet.kept_logs.prepare(&kubelet.client, pod, exists);
     let config = Some(sandbox_config::make(&kubelet.sandboxes, pod, attempt)?);
     let request = v1::RunPodSandboxRequest { config, runtime_handler };
     kubelet.runtime.run_pod_sandbox(request).await?;

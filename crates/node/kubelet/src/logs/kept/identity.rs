@@ -1,7 +1,7 @@
 //! Asks the API server for the UID of a pod's namespace and the owner of its Job, which a node may not read by itself.
 //!
-//! Pods of one controller that start together share an answer. A controller does not outlive its namespace, so neither can
-//! differ between them. The answer expires all the same, since a restore can bring a controller's UID back.
+//! Pods of one controller that start together share an answer. Anyone can write an owner reference, also in a new namespace of
+//! the same name, so a pod takes another's answer only [while both exist](Identity::holds_for).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -28,6 +28,14 @@ pub(super) struct Identity {
     pub(super) namespace_uid: String,
     /// The controller of the pod's Job.
     pub(super) job_owner: Option<Owner>,
+}
+
+impl Identity {
+    /// Whether the answer is also that for the pod `uid`, which has the same namespace name and controller. Two pods that exist
+    /// at once are in the same namespace, since a namespace is deleted after its pods.
+    pub(super) fn holds_for(&self, uid: &str, exists: impl Fn(&str) -> bool) -> bool {
+        self.pod_uid == uid || (exists(&self.pod_uid) && exists(uid))
+    }
 }
 
 /// isopod's API server has a route for it that needs only the right to get the pod.
@@ -125,5 +133,15 @@ mod tests {
         }
         tokio::time::advance(SHARED_FOR).await;
         assert_eq!(ask("a", Some("x"), Some("7")).await.as_deref(), Some("7"));
+    }
+
+    #[test]
+    fn an_answer_does_not_pass_between_a_deleted_pod_and_another() {
+        for (asker, pod, wanted) in
+            [("a", "b", true), ("gone", "gone", true), ("gone", "b", false), ("a", "gone", false)]
+        {
+            let identity = Identity { pod_uid: asker.into(), namespace_uid: "1".into(), job_owner: None };
+            assert_eq!(identity.holds_for(pod, |uid| uid != "gone"), wanted, "{asker} {pod}");
+        }
     }
 }

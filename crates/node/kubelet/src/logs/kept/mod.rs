@@ -89,8 +89,13 @@ impl KeptLogs {
         !self.config.kept_log_retention.is_zero()
     }
 
-    /// Records a pod that starts, in the background.
-    pub(crate) fn prepare(&self, client: &kube::Client, pod: &Pod) {
+    /// Records a pod that starts, in the background. `exists` tells whether the API still has the pod with a UID.
+    pub(crate) fn prepare(
+        &self,
+        client: &kube::Client,
+        pod: &Pod,
+        exists: impl Fn(&str) -> bool + Send + Sync + 'static,
+    ) {
         let path = self.config.pod_dir(pod.uid()).join(RECORD);
         if !self.is_enabled() || path.exists() {
             return;
@@ -98,7 +103,13 @@ impl KeptLogs {
         let (client, mut record) = (client.clone(), Record::of(pod, None, self.clock.now()));
         let shared = self.identities.of(pod);
         isopod_files::blocking::spawn(async move {
-            let lookup = shared.get_or_fetch(identity::fetch(&client, &record));
+            let lookup = async {
+                let answer = shared.get_or_fetch(identity::fetch(&client, &record)).await?;
+                if answer.holds_for(&record.uid, &exists) {
+                    return Some(answer);
+                }
+                identity::fetch(&client, &record).await
+            };
             let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, lookup);
             if let Ok(Some(identity)) = lookup.await {
                 record.namespace_uid = Some(identity.namespace_uid);
