@@ -51,7 +51,7 @@ impl Cgroups {
     }
 
     /// Gives the parent cgroups of pods the protection that these pods need.
-    pub(crate) fn protect_classes(&self, pods: &[Arc<Pod>]) {
+    pub(super) fn protect_classes(&self, pods: &[Arc<Pod>]) {
         let settings = self.memory_qos.of_classes(pods.iter().map(|pod| &**pod));
         for (name, settings) in [cgroup::ROOT, BURSTABLE].into_iter().zip(settings) {
             if let Err(error) = self.set_memory(&self.path(name), &settings) {

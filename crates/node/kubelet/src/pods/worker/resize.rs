@@ -156,7 +156,7 @@ impl Worker {
                 self.resources.under_way = true;
                 // Downward API volumes expose the allocated resources.
                 self.refresh = true;
-                self.kubelet.cgroups.protect_classes(&self.kubelet.pods.active(""));
+                self.kubelet.cgroups.weigh(&self.kubelet.pods.active(""));
                 self.report_progress(false, "ResizeStarted", "started", "");
                 None
             }
