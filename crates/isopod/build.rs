@@ -74,18 +74,26 @@ fn source_commit() -> Option<String> {
 
 /// Has GCC run the linker through `link/ordered`. Unlike a setting of the linker in Cargo, this concerns no other crate.
 fn order_functions() -> Result<(), Box<dyn Error>> {
-    let script = std::path::absolute("link/ordered")?;
-    // The tidy test's other program has no such script, and GCC splits the argument at commas.
-    let script = script.to_str().filter(|path| script.exists() && !path.contains(','));
-    // A profile for PGO brings an order of its own.
-    let is_ordered =
-        env::var("CARGO_ENCODED_RUSTFLAGS").is_ok_and(|flags| flags.contains("symbol-ordering-file"));
+    let flags = env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
+    // A profile for PGO brings an order of its own, and `linker` does not know of a compiler that `-C linker` selects.
+    let is_in_the_way = |flag: &str| {
+        flag.contains("symbol-ordering-file")
+            || flag.trim_start_matches("-C").trim_start_matches("--codegen=").starts_with("linker")
+    };
     let is_gcc = || linker().arg("-dumpspecs").output().is_ok_and(|output| output.status.success());
-    if let Some(script) = script.filter(|_| !is_ordered && is_gcc()) {
-        println!("cargo::rerun-if-changed=link");
-        println!("cargo::rustc-link-arg-bins=-wrapper");
-        println!("cargo::rustc-link-arg-bins=sh,{script}");
+    // Cargo replays this script's output in a checkout that has moved, and then corrects only the paths in this directory.
+    let directory = env::var("OUT_DIR")?;
+    // GCC splits the argument at commas.
+    if flags.split('\x1f').any(is_in_the_way) || directory.contains(',') || !is_gcc() {
+        return Ok(());
     }
+    println!("cargo::rerun-if-changed=link");
+    for name in ["ordered", "order.awk", "functions"] {
+        // A copy would keep the mode of a read-only source, and could not be replaced.
+        fs::write(Path::new(&directory).join(name), fs::read(Path::new("link").join(name))?)?;
+    }
+    println!("cargo::rustc-link-arg-bins=-wrapper");
+    println!("cargo::rustc-link-arg-bins=sh,{directory}/ordered");
     Ok(())
 }
 

@@ -36,7 +36,7 @@ fn is_dynamic(program: &[u8]) -> bool {
 }
 
 /// Builds a program of these files with the product's build script.
-fn build(name: &str, files: &[(&str, &str)], is_release: bool) -> PathBuf {
+fn build(name: &str, files: &[(&str, &str)], arguments: &[&str]) -> PathBuf {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let manifest = format!(
         "[package]\nname = \"program\"\nedition = \"2024\"\nbuild = {:?}\n\
@@ -51,7 +51,7 @@ fn build(name: &str, files: &[(&str, &str)], is_release: bool) -> PathBuf {
     let mut build = Command::new(env!("CARGO"));
     // Cargo looks for its configuration from the working directory on.
     build.args(["build", "--offline", "--manifest-path"]).arg(directory.join("Cargo.toml")).current_dir("/");
-    build.args(is_release.then_some("--release"));
+    build.args(arguments);
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy();
         if name.starts_with("LIBSECCOMP_") || name.contains("RUSTFLAGS") || name.starts_with("CARGO_BUILD_") {
@@ -60,12 +60,13 @@ fn build(name: &str, files: &[(&str, &str)], is_release: bool) -> PathBuf {
     }
     let built = build.env("CARGO_TARGET_DIR", directory.join("target")).output().expect("cargo runs");
     assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+    let is_release = arguments.contains(&"--release");
     directory.join(if is_release { "target/release/program" } else { "target/debug/program" })
 }
 
 #[test]
 fn the_products_build_script_links_statically_by_itself() {
-    let program = build("linking", &[("src/main.rs", PROGRAM)], false);
+    let program = build("linking", &[("src/main.rs", PROGRAM)], &[]);
     assert!(!is_dynamic(&std::fs::read(&program).expect("a program")), "it needs shared libraries");
     let output = Command::new(program).output().expect("it starts");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "runs\n", "{output:?}");
@@ -93,6 +94,33 @@ fn a_release_build_orders_functions_by_a_list_that_is_out_of_date() {
         ("link/order.awk", &awk),
         ("link/functions", list),
     ];
-    let output = Command::new(build("ordering", &files, true)).output().expect("it starts");
+    let output = Command::new(build("ordering", &files, &["--release"])).output().expect("it starts");
     assert_eq!(String::from_utf8_lossy(&output.stdout), "long b a short\n", "{output:?}");
+}
+
+#[test]
+#[cfg(target_arch = "x86_64")]
+fn a_release_build_links_with_a_compiler_from_rustflags_that_takes_no_wrapper() {
+    use std::os::unix::fs::PermissionsExt;
+    let compiler = Path::new(env!("CARGO_TARGET_TMPDIR")).join("compiler");
+    let script = "#!/bin/sh\ncase \" $* \" in *' -wrapper '*) exit 1 ;; esac\nexec cc \"$@\"\n";
+    std::fs::write(&compiler, script).expect("written");
+    std::fs::set_permissions(&compiler, std::fs::Permissions::from_mode(0o755)).expect("executable");
+    let flags = format!("--config=build.rustflags=['-C', 'linker={}']", compiler.display());
+    let program = build("other-compiler", &[("src/main.rs", PROGRAM)], &["--release", &flags]);
+    let output = Command::new(program).output().expect("it starts");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "runs\n", "{output:?}");
+}
+
+#[test]
+fn a_linker_that_cannot_order_functions_links_unless_the_order_is_required() {
+    let link = |required: &str| {
+        let mut script = Command::new("sh");
+        script.arg(root().join("crates/isopod/link/ordered")).env("ISOPOD_REQUIRE_ORDER", required);
+        // A linker that refuses all further options.
+        script.args(["sh", "-c", r#"[ $# = 1 ] && echo "$1""#, "linker", "an object"]);
+        let output = script.output().expect("it starts");
+        (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+    };
+    assert_eq!([link(""), link("1")], [(true, "an object\n".to_owned()), (false, String::new())]);
 }
