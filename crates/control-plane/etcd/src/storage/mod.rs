@@ -45,7 +45,8 @@ pub trait Storage: Send + Sync + 'static {
     /// The path that names a file in messages.
     fn path(&self, name: &str) -> String;
 
-    /// A monotonic clock for limiting how long a series of reads takes. In a simulation, only reads advance it.
+    /// A monotonic clock for the time that a series of reads takes, and for the pauses between writes. In a simulation,
+    /// only slow reads and [`SimStorage::pause`] advance it.
     fn clock(&self) -> Duration;
 }
 

@@ -59,6 +59,8 @@ struct Disk {
     /// Counts crashes, which invalidate open handles.
     epoch: u64,
     clock: Duration,
+    /// Bytes of all writes so far.
+    written: usize,
 }
 
 #[derive(Clone)]
@@ -113,6 +115,16 @@ impl SimStorage {
     /// Sets how much all files may take together, in bytes; none for no limit.
     pub fn set_capacity(&self, capacity: Option<usize>) {
         self.disk.lock().capacity = capacity;
+    }
+
+    /// Advances the storage's clock.
+    pub fn pause(&self, time: Duration) {
+        self.disk.lock().clock += time;
+    }
+
+    /// Bytes of all writes so far.
+    pub fn written(&self) -> usize {
+        self.disk.lock().written
     }
 
     /// Bytes that all files take.
@@ -404,9 +416,14 @@ impl File for SimFile {
             let end = disk.files[file].disk_bytes().saturating_add(disk.room());
             let taken = taken.min(end.saturating_sub(offset as usize));
             disk.files[file].write(offset as usize, &data[..taken]);
+            disk.written += taken;
             alive?;
             if taken < data.len() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
         })
+    }
+
+    fn writes_sectors(&self) -> bool {
+        true
     }
 
     fn allocate(&mut self, length: u64) -> io::Result<()> {

@@ -15,6 +15,8 @@
 //! be mistaken for proof of a sync, and because the state reads values from them.
 
 mod blocks;
+#[cfg(test)]
+mod pause_test;
 mod positions;
 mod read;
 mod record;
