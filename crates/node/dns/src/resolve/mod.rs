@@ -12,7 +12,7 @@ use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
 use parking_lot::RwLock;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum number of CNAMEs followed; a longer chain is treated as a loop.
 const ALIASES_MAX: usize = 8;
@@ -25,7 +25,8 @@ pub(crate) struct Resolver {
     zone: Arc<Zone>,
     forwarder: Forwarder,
     rules: RwLock<Arc<Rules>>,
-    turn: AtomicUsize,
+    /// Counts lookups in the zone, for [`turn`].
+    lookups: AtomicU64,
 }
 
 /// The next step in resolving a request.
@@ -58,7 +59,7 @@ impl PendingQuery {
 
 impl Resolver {
     pub(crate) fn new(zone: Arc<Zone>, forwarder: Forwarder) -> Self {
-        Self { zone, forwarder, rules: RwLock::default(), turn: AtomicUsize::new(0) }
+        Self { zone, forwarder, rules: RwLock::default(), lookups: AtomicU64::new(0) }
     }
 
     /// Replaces the administrator's rules.
@@ -137,7 +138,7 @@ impl Resolver {
             pending.rewritten = true;
             return alias;
         }
-        match self.zone.lookup(name, wanted, self.turn.fetch_add(1, Ordering::Relaxed)) {
+        match self.zone.lookup(name, wanted, turn(self.lookups.fetch_add(1, Ordering::Relaxed))) {
             // After the zone, so that a further name for a cluster IP does not replace its PTR record.
             Lookup::NotOurs => rules.reverse(name, wanted).unwrap_or(Lookup::NotOurs),
             ours => ours,
@@ -208,6 +209,15 @@ impl Resolver {
             }
         }
     }
+}
+
+/// How far the records of an answer are rotated after this many lookups: pseudorandomly (splitmix64), as CoreDNS shuffles
+/// them. By the count itself, a client that sends A and AAAA together would always get the same of two addresses first.
+fn turn(lookups: u64) -> usize {
+    let mut bits = lookups.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    bits = (bits ^ (bits >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    bits = (bits ^ (bits >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    (bits ^ (bits >> 31)) as usize
 }
 
 fn is_transfer(query: &Query) -> bool {

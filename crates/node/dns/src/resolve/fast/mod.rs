@@ -3,7 +3,7 @@
 //! It allocates nothing unless there are hosts or rewrites. It either declines a request, and then has counted nothing,
 //! or writes the bytes that the general path would.
 
-use super::Resolver;
+use super::{Resolver, turn};
 use crate::cache::{CacheKey, Dnssec};
 use crate::wire::AddressQuery;
 use crate::zone::AddressLookup;
@@ -35,13 +35,14 @@ impl FastPath {
     }
 
     fn write(&mut self, request: &[u8], out: &mut Vec<u8>) -> Option<(RecordType, ResponseCode)> {
-        let Resolver { zone, forwarder, rules, turn } = &*self.resolver;
+        let Resolver { zone, forwarder, rules, lookups } = &*self.resolver;
         let query = AddressQuery::parse(request, &mut self.key)?;
         let (name, wanted, _) = query.key;
         if rules.read().overrides(name) {
             return None;
         }
-        let code = match zone.addresses(name, *wanted, turn.load(Ordering::Relaxed), &mut self.ips)? {
+        let rotation = turn(lookups.load(Ordering::Relaxed));
+        let code = match zone.addresses(name, *wanted, rotation, &mut self.ips)? {
             AddressLookup::NotOurs => forwarder.write_cached(&query, out)?,
             AddressLookup::Addresses => {
                 query.write_addresses(&self.ips, zone.ttl(), out)?;
@@ -52,7 +53,7 @@ impl FastPath {
                 code
             }
         };
-        turn.fetch_add(1, Ordering::Relaxed);
+        lookups.fetch_add(1, Ordering::Relaxed);
         Some((*wanted, code))
     }
 }

@@ -13,6 +13,7 @@ use hickory_proto::rr::{Name, RData, Record};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+use std::collections::BTreeSet;
 use std::net::Ipv6Addr;
 use std::time::Duration;
 
@@ -120,9 +121,9 @@ const COOKIE: &[u8] = &[0, 10, 0, 8, 1, 2, 3, 4, 5, 6, 7, 8];
 /// Whether the fast path answers. If so, it must agree with the general one.
 fn compare(fast: &mut FastPath, request: &[u8]) -> bool {
     let (resolver, mut bytes) = (fast.resolver.clone(), vec![0xff; 3]);
-    let before = resolver.turn.load(Ordering::Relaxed);
+    let before = resolver.lookups.load(Ordering::Relaxed);
     let answered = fast.answer(request, &mut bytes);
-    let after = resolver.turn.swap(before, Ordering::Relaxed);
+    let after = resolver.lookups.swap(before, Ordering::Relaxed);
     let Some((wanted, code)) = answered else {
         assert_eq!((after, bytes), (before, Vec::new()), "{request:?}");
         return false;
@@ -130,7 +131,7 @@ fn compare(fast: &mut FastPath, request: &[u8]) -> bool {
     let (Step::Done(answer), limit) = resolver.begin(request) else { panic!("no local answer: {request:?}") };
     assert_eq!((wanted, code), (answer.queries[0].query_type, answer.metadata.response_code), "{request:?}");
     assert_eq!(Some(bytes), encode(answer, limit), "{:?}", request.escape_ascii().to_string());
-    assert_eq!(after, resolver.turn.load(Ordering::Relaxed));
+    assert_eq!(after, resolver.lookups.load(Ordering::Relaxed));
     true
 }
 
@@ -189,6 +190,20 @@ async fn the_usual_queries_take_the_fast_path() {
     assert!(compare(&mut fast, &long(Some((1232, 0, &[])))) && !compare(&mut fast, &long(None)));
     tokio::time::advance(Duration::from_secs(30)).await;
     assert!(!compare(&mut fast, &query("example.org", 1, None)), "it has expired");
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_endpoint_comes_first_whatever_the_number_of_queries_in_between() {
+    let [a, aaaa] = [1, 28].map(|kind| query("few.ns.svc.cluster.local", kind, None));
+    for between in 0..8 {
+        let (mut fast, mut bytes, mut first) = (fast_path("cluster.local", &[]), Vec::new(), BTreeSet::new());
+        for _ in 0..50 {
+            fast.answer(&a, &mut bytes).unwrap();
+            first.insert(Message::from_vec(&bytes).unwrap().answers[0].data.to_string());
+            assert!((0..between).all(|_| compare(&mut fast, &aaaa)));
+        }
+        assert_eq!(first.len(), 4, "{between} queries in between: {first:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
