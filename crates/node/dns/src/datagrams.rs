@@ -27,29 +27,19 @@ pub(crate) struct Socket(AsyncFd<UdpSocket>);
 
 impl Socket {
     pub(crate) fn new(socket: tokio::net::UdpSocket) -> io::Result<Self> {
-        register(socket.into_std()?, Interest::READABLE).map(Self)
+        let socket = socket.into_std()?;
+        // SAFETY: a socket owns its descriptor until it is dropped.
+        Ok(Self(unsafe { AsyncFd::register_with_interest(socket, Interest::READABLE) }?))
     }
 
     pub(crate) fn address(&self) -> io::Result<SocketAddr> {
         self.0.get_ref().local_addr()
     }
 
-    /// Sends one datagram, and waits if the send buffer is full.
-    pub(crate) async fn send_to(&self, bytes: &[u8], client: SocketAddr) -> io::Result<usize> {
-        let send = |socket: &UdpSocket| socket.send_to(bytes, client);
-        match send(self.0.get_ref()) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                let writer = register(self.0.get_ref().try_clone()?, Interest::WRITABLE)?;
-                writer.async_io(Interest::WRITABLE, send).await
-            }
-            sent => sent,
-        }
+    /// Sends one datagram, or fails if the send buffer is full: nothing would limit the responses that wait for it.
+    pub(crate) fn send_to(&self, bytes: &[u8], client: SocketAddr) -> io::Result<usize> {
+        self.0.get_ref().send_to(bytes, client)
     }
-}
-
-fn register(socket: UdpSocket, interest: Interest) -> io::Result<AsyncFd<UdpSocket>> {
-    // SAFETY: a socket owns its descriptor until it is dropped.
-    Ok(unsafe { AsyncFd::register_with_interest(socket, interest) }?)
 }
 
 /// An address of either family, as the kernel reads and writes it.
@@ -259,7 +249,7 @@ mod tests {
         batch.respond(&server);
         assert_eq!(response(&clients[0]).await, b"first");
         assert_eq!(response(&clients[3]).await, [7; REQUEST_BYTES_MAX]);
-        server.send_to(b"later", clients[1].local_addr().unwrap()).await.unwrap();
+        server.send_to(b"later", clients[1].local_addr().unwrap()).unwrap();
         assert_eq!(response(&clients[1]).await, b"later");
     }
 }

@@ -164,7 +164,8 @@ fn resolve_udp(
             let (socket, resolver, in_flight) = (socket.clone(), resolver.clone(), Stage::Dns.begin());
             tokio::spawn(async move {
                 if let Some(bytes) = finish(resolver.finish(pending, client.ip(), false).await) {
-                    let _ = socket.send_to(&bytes, client).await;
+                    // After a lost response, the client asks again, and gets the answer from the cache.
+                    let _ = socket.send_to(&bytes, client);
                 }
                 drop(in_flight);
             });
