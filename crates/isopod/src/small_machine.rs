@@ -30,6 +30,7 @@ unsafe extern "C" {
 /// Adapts the process to the memory that it may use, before it starts threads. Returns the number of workers if that is limited.
 pub(crate) fn adapt(memory_bytes: Option<u64>) -> Option<usize> {
     memory_bytes.filter(|bytes| *bytes <= SMALL_BYTES_MAX)?;
+    isopod_runtime::images::unpack_with_little_memory();
     let (start, end) = (&raw const __ehdr_start, &raw const _edata);
     // SAFETY: the advice changes no content. A gap between the segments is an error, but the advice still applies to them.
     unsafe { libc::madvise(start.cast_mut().cast(), end.addr() - start.addr(), libc::MADV_RANDOM) };
