@@ -191,6 +191,30 @@ async fn interrupted_pull_resumes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_refused_resume_falls_back_to_the_whole_blob_and_no_refusal_loses_the_partial_one() {
+    use Fault::{Cut, Status};
+    let (node, parts) = (node(Registries::default()).await, image_blobs());
+    let registry = registry(&parts).await;
+    let (name, layer) = (format!("{}/app:plain", registry.address), sha(&parts.first));
+    let request = |from: usize| format!("GET /v2/app/blobs/{layer} {from}");
+    let half = parts.first.len() / 2;
+    for status in [400, 403, 501] {
+        registry.fail(&layer, [Cut, Status(status)]);
+        pull(&node, &name, "secret").await.unwrap();
+        assert_eq!(registry.asked(&layer), [0, half, 0].map(request), "{status}");
+        remove(&node, &name).await;
+    }
+    for (status, count) in [(400, 2), (401, 1), (429, 5), (503, 5)] {
+        registry.fail(&layer, [Cut].into_iter().chain((0..count).map(|_| Status(status))));
+        pull(&node, &name, "secret").await.unwrap_err();
+        assert_eq!(registry.asked(&layer).len(), 1 + count, "{status}");
+        pull(&node, &name, "secret").await.unwrap();
+        assert_eq!(registry.asked(&layer), [request(half)], "{status}");
+        remove(&node, &name).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn concurrent_pulls_download_each_layer_once() {
     let (node, parts) = (node(Registries::default()).await, image_blobs());
     let registry = registry(&parts).await;

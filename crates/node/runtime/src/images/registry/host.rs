@@ -127,6 +127,7 @@ impl Host {
     }
 
     /// Requests a manifest or a blob, starting at byte `from`. Returns a successful response with its body unread.
+    /// If the host ignores or refuses the range, the response starts at zero.
     pub(super) async fn fetch(
         &self,
         method: Method,
@@ -151,6 +152,10 @@ impl Host {
             let response = self.send(&request, &shown, is_last).await?;
             if response.status.is_success() {
                 return Ok(response);
+            }
+            if retry::may_refuse_range(response.status) && request.headers.remove(RANGE).is_some() {
+                tracing::info!(host = self.name, status = %response.status, "failed to resume a download, requesting the whole blob");
+                continue;
             }
             let key = self.key(&response.url);
             let is_answerable = response.status == StatusCode::UNAUTHORIZED

@@ -46,6 +46,15 @@ pub(super) fn pause(
     }
 }
 
+/// Whether a request with a range may succeed without it. Hosts that lack ranges do not agree on a status: some behind
+/// `registry.k8s.io` return 400. The excepted ones have another meaning; 416 puts the downloaded bytes in doubt.
+pub(super) fn may_refuse_range(status: StatusCode) -> bool {
+    match status.as_u16() {
+        401 | 404 | 408 | 416 | 429 => false,
+        code => matches!(code, 400..=499 | 501),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
