@@ -189,8 +189,14 @@ async fn in_use(cx: &Context) -> Result<HashSet<String>, Error> {
     Ok(out)
 }
 
-/// Removes all unused images, because the node is under disk pressure.
+/// Removes unfinished pulls and all unused images, because the node is under disk pressure.
 pub(crate) async fn free_all(cx: &Context) {
+    let spec = v1::ImageSpec { image: isopod_cri::UNFINISHED_PULLS.to_owned(), ..v1::ImageSpec::default() };
+    if let Err(error) = cx.service.remove_image(v1::RemoveImageRequest { image: Some(spec) }).await
+        && !error.is_not_found()
+    {
+        tracing::warn!(%error, "failed to remove unfinished pulls");
+    }
     let mut seen = HashMap::new();
     let age = cx.config.image_gc.minimum_age;
     let long_ago = cx.clock.now().checked_sub(age).unwrap_or(Timestamp::MIN);

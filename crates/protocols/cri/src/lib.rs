@@ -19,3 +19,7 @@ pub use service::{EventStream, ImageService, RuntimeService};
 /// Key in the verbose status of isopod's runtime whose value is the reason why user namespaces are unsupported. CRI
 /// itself only reports that they are.
 pub const NO_USER_NAMESPACES: &str = "noUserNamespaces";
+
+/// The image name for which `RemoveImage` of isopod's runtime frees the space of failed and cancelled pulls. CRI has no
+/// call for that, and to other runtimes it is an absent image.
+pub const UNFINISHED_PULLS: &str = "isopod.invalid/unfinished-pulls";

@@ -1,7 +1,8 @@
 //! Downloads the layers of an image, and unpacks each one while it arrives.
 //!
-//! Partial downloads are kept, so that the next pull can resume after a failure. Of the processes that share a store, one
-//! downloads a layer while the others wait. A layer is committed once both its blob and its content have their digests.
+//! Partial downloads are kept, so that the next pull can resume after a failure, unless the disk is full. Of the processes
+//! that share a store, one downloads a layer while the others wait. A layer is committed once both its blob and its
+//! content have their digests.
 
 #[cfg(test)]
 mod tests;
@@ -9,10 +10,11 @@ mod tests;
 use std::fs::{File, TryLockError};
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::{try_join, try_join_all};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tokio_util::task::TaskTracker;
@@ -65,6 +67,8 @@ struct Pull<'a> {
     /// Blocks garbage collection of unreferenced layers while any is being unpacked.
     busy: &'a Arc<File>,
     downloads: Semaphore,
+    /// The store's partial downloads that it has locked, with their chain IDs.
+    claimed: Mutex<Vec<(String, Weak<File>)>>,
     /// The work on other threads.
     jobs: TaskTracker,
     progress: Arc<Layers>,
@@ -89,6 +93,7 @@ impl ImageStore {
             keep,
             busy,
             downloads: Semaphore::new(by_memory(PARALLEL_LAYERS, 1)),
+            claimed: Mutex::default(),
             jobs: TaskTracker::new(),
             progress: self.pulls.begin(name, &sizes),
         };
@@ -99,6 +104,14 @@ impl ImageStore {
         drop(abandon);
         pull.jobs.close();
         pull.jobs.wait().await;
+        if outcome.as_ref().is_err_and(Error::is_disk_full) {
+            // A write that is still under way holds the lock of its file, which `reclaim` would therefore keep.
+            for (chain_id, file) in pull.claimed.lock().iter() {
+                if let Some(_locked) = file.upgrade() {
+                    self.remove_partial(chain_id)?;
+                }
+            }
+        }
         outcome.map(drop)
     }
 
@@ -143,6 +156,9 @@ impl Pull<'_> {
         // Another pull may be fetching the same layer. It waits only for lower layers, so this cannot deadlock.
         let _guard = self.store.layer_locks.lock(chain_id).await;
         if let Some(download) = self.store.claim_layer(chain_id).await? {
+            if download.is_shared {
+                self.claimed.lock().push((chain_id.clone(), Arc::downgrade(&download.file)));
+            }
             let slot = self.downloads.acquire().await;
             let partial = PartialBlob::open(download.file.clone()).await?.reporting_to(received.clone());
             let follower = partial.follower();
@@ -150,7 +166,14 @@ impl Pull<'_> {
                 let _slot = slot;
                 self.registry.blob(layer, partial).await
             };
-            let ((), staged) = try_join(fetch, async { Ok(self.stage(i, follower).await) }).await?;
+            let stage = async {
+                match self.stage(i, follower).await {
+                    Err(error) if error.is_disk_full() => Err(error),
+                    // The download's own failure would explain more.
+                    staged => Ok(staged),
+                }
+            };
+            let ((), staged) = try_join(fetch, stage).await?;
             if staged.is_ok() {
                 self.stack.installed(i).await?;
             }
@@ -192,6 +215,7 @@ impl Pull<'_> {
                 Ok(SlowToDrop::new((staged, hold)))
             });
             match staged.await {
+                Err(error) if error.is_disk_full() => return Err(error),
                 Err(_) if matches!(blob.verified().await, Ok(false)) => {}
                 outcome => return outcome,
             }

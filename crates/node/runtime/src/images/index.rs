@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::OpenOptionsExt;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -78,9 +78,6 @@ pub(super) const ORIGINS: &str = "origins";
 pub(super) const VERSION: u32 = 2;
 /// Releases that know only this version take all layers for [`LayerFormat::Overlay`], so only such stores have it.
 const VERSION_OVERLAY: u32 = 1;
-
-/// How long a partial download is kept for resuming. The kubelet retries at least every five minutes.
-const PARTIAL_SECONDS_MAX: i64 = 3600;
 
 impl Index {
     /// The file's content, in the oldest format version that describes the index.
@@ -372,42 +369,6 @@ impl ImageStore {
             return Err(Error::Invalid(format!("{} is corrupt: digest mismatch", path.display())));
         }
         Ok(bytes)
-    }
-
-    fn partial_path(&self, chain_id: &str) -> std::path::PathBuf {
-        self.root.join("images/tmp").join(chain_id.trim_start_matches("sha256:"))
-    }
-
-    /// Opens or creates the partial download of a layer.
-    pub(crate) fn partial(&self, chain_id: &str) -> Result<File, Error> {
-        let path = self.partial_path(chain_id);
-        let mut options = File::options();
-        options.create(true).truncate(false).read(true).write(true).mode(0o600);
-        options.open(&path).what(|| format!("open {}", path.display()))
-    }
-
-    /// Removes the partial download of a layer.
-    pub(crate) fn remove_partial(&self, chain_id: &str) -> Result<(), Error> {
-        let path = self.partial_path(chain_id);
-        match std::fs::remove_file(&path) {
-            Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
-                Err(e).what(|| format!("remove {}", path.display()))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// Removes abandoned partial downloads.
-    fn remove_old_partials(&self) -> Result<(), Error> {
-        let dir = self.root.join("images/tmp");
-        let before = crate::clock::now() / 1_000_000_000 - PARTIAL_SECONDS_MAX;
-        for entry in std::fs::read_dir(&dir).what(|| format!("list {}", dir.display()))? {
-            let entry = entry.what(|| format!("list {}", dir.display()))?;
-            if entry.metadata().is_ok_and(|metadata| metadata.mtime() < before) {
-                std::fs::remove_file(entry.path()).what(|| format!("remove {}", entry.path().display()))?;
-            }
-        }
-        Ok(())
     }
 
     /// A new file in the store's own temporary directory, gone when closed.

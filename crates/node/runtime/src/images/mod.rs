@@ -28,6 +28,7 @@ mod lost_index;
 mod lower;
 mod node;
 mod pack;
+mod partials;
 mod peers;
 mod pipeline;
 mod progress;

@@ -99,6 +99,9 @@ impl NodeImages {
 
     /// Removes an image with all of its names. Succeeds if it does not exist.
     pub(crate) fn remove(&self, name: &str) -> Result<(), Error> {
+        if name == isopod_cri::UNFINISHED_PULLS {
+            return self.main.reclaim();
+        }
         if !self.is_shared {
             return self.main.remove_image(name).map(drop);
         }
@@ -124,6 +127,23 @@ impl NodeImages {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unfinished_pulls_are_removed_except_the_files_of_running_ones() {
+        let root = tempfile::tempdir().unwrap();
+        let main = ImageStore::open_for(root.path(), None).unwrap();
+        drop(main.partial("sha256:idle").unwrap());
+        let (running, _recipe) = (main.partial("sha256:running").unwrap(), main.recorder().unwrap());
+        running.lock().unwrap();
+        let (tmp, layer) = (main.images_root().join("tmp"), main.layer_path(1));
+        std::fs::create_dir(&layer).unwrap();
+        NodeImages { main, saved: None, is_shared: false }.remove(isopod_cri::UNFINISHED_PULLS).unwrap();
+        assert_eq!(
+            [tmp.join("idle"), tmp.join("running"), layer].map(|path| path.exists()),
+            [false, true, false]
+        );
+        assert_eq!(std::fs::read_dir(tmp).unwrap().count(), 2);
+    }
 
     #[test]
     fn pinned_image_is_pinned_only_while_named() {

@@ -22,8 +22,24 @@ use crate::error::{Context, Error};
 const LAYERS_MAX: usize = 250;
 
 impl ImageStore {
-    /// Pulls an image.
+    /// Pulls an image. What a failed pull has stored stays for the next one, unless the disk is full.
     pub async fn pull(
+        &self,
+        name: &str,
+        credentials: &Credentials,
+        registries: &Registries,
+    ) -> Result<ImageRecord, Error> {
+        let outcome = self.fetch_image(name, credentials, registries).await;
+        if outcome.as_ref().is_err_and(Error::is_disk_full) {
+            let store = self.clone();
+            if let Err(error) = blocking(move || store.reclaim()).await {
+                tracing::warn!(%error, "failed to remove unfinished pulls");
+            }
+        }
+        outcome
+    }
+
+    async fn fetch_image(
         &self,
         name: &str,
         credentials: &Credentials,

@@ -9,6 +9,7 @@ use futures::{StreamExt, stream};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use isopod_http_connection::mounted::{Body, full, streamed};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::{Uid, geteuid, setuid};
 use parking_lot::Mutex;
@@ -47,6 +48,15 @@ fn stalling(bytes: &[u8], gate: &CancellationToken) -> Body {
     streamed(stream::iter([Ok(start)]).chain(stream::once(end)))
 }
 
+/// A body that starts once `gate` is cancelled.
+fn delayed(bytes: &[u8], gate: &CancellationToken) -> Body {
+    let (bytes, gate) = (Bytes::copy_from_slice(bytes), gate.clone());
+    streamed(stream::once(async move {
+        gate.cancelled().await;
+        Ok(bytes)
+    }))
+}
+
 /// A store and a registry.
 struct Fixture {
     store: ImageStore,
@@ -58,8 +68,11 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let (root, listener) =
-            (tempfile::tempdir().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        Self::at(tempfile::tempdir().unwrap()).await
+    }
+
+    async fn at(root: tempfile::TempDir) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let store = ImageStore::open_for(root.path(), None).unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let fixture = Self { store, address, bodies: Arc::default(), _root: root };
@@ -146,6 +159,38 @@ async fn a_wrong_digest_or_a_cut_connection_leaves_no_layer() {
         let error = fixture.pull(&[&right, &upper], &[content, &upper]).await.unwrap_err().to_string();
         assert!(error.contains(message), "{error}");
         assert_eq!((fixture.installed(), fixture.directories()), (0, Vec::new()), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn a_pull_that_fills_the_disk_leaves_nothing() {
+    let (lower, large) = (layer("lower", 5), layer("large", 4 * LARGE_BYTES));
+    let small = ::zstd::encode_all(large.as_slice(), 1).unwrap();
+    // A skippable frame, which unpacks to nothing.
+    let padded =
+        [&0x184D_2A50_u32.to_le_bytes()[..], &(12_u32 << 20).to_le_bytes(), &vec![0; 12 << 20], &small]
+            .concat();
+    for (blob, failure) in [(&small, "layer entry large"), (&padded, "failed to store a blob")] {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().to_owned();
+        mount(Some("tmpfs"), &path, Some("tmpfs"), MsFlags::empty(), Some("size=6m")).unwrap();
+        let fixture = Fixture::at(root).await;
+        drop(fixture.store.partial("sha256:earlier").unwrap());
+        fixture.respond(&digest(&lower), full(lower.clone()));
+        let gate = CancellationToken::new();
+        fixture.respond(&digest(blob), delayed(blob, &gate));
+        let (blobs, contents) = ([&lower[..], &blob[..]], [&lower[..], &large[..]]);
+        let observe = async {
+            until(|| fixture.installed() == 1).await;
+            gate.cancel();
+        };
+        let outcome = tokio::join!(fixture.pull(&blobs, &contents), observe).0;
+        let partials = std::fs::read_dir(path.join("images/tmp")).unwrap().count();
+        let left = (partials, fixture.directories().len());
+        umount2(&path, MntFlags::MNT_DETACH).unwrap();
+        let error = outcome.unwrap_err();
+        assert!(error.is_disk_full() && error.to_string().contains(failure), "{error}");
+        assert_eq!(left, (0, 0), "{failure}");
     }
 }
 

@@ -41,6 +41,10 @@ impl Registry {
         for (host, is_last) in self.hosts(false) {
             match host.blob(descriptor, &mut partial, is_last).await {
                 Ok(()) => return Ok(()),
+                Err(failure) if failure.kind == Kind::DiskFull => {
+                    failures.add(failure);
+                    break;
+                }
                 Err(failure) => failures.add(failure),
             }
         }
@@ -55,7 +59,7 @@ impl Host {
         partial: &mut PartialBlob,
         is_last: bool,
     ) -> Result<(), Failure> {
-        let failed = |e: std::io::Error| self.failure(Kind::Local, format!("failed to store a blob: {e}"));
+        let failed = |e: std::io::Error| self.not_stored(&e);
         let (mut fruitless, mut was_restarted) = (0, false);
         let mut encoding = Encoding::NotSeen;
         for _ in 0..TRANSFERS_MAX {
@@ -170,8 +174,12 @@ impl Host {
         if partial.length + chunk.len() as u64 > size {
             return Err(self.too_large());
         }
-        let written = partial.write(&chunk).await;
-        written.map_err(|e| self.failure(Kind::Local, format!("failed to store a blob: {e}")))
+        partial.write(&chunk).await.map_err(|e| self.not_stored(&e))
+    }
+
+    fn not_stored(&self, error: &std::io::Error) -> Failure {
+        let kind = if isopod_files::atomic::is_full(error) { Kind::DiskFull } else { Kind::Local };
+        self.failure(kind, format!("failed to store a blob: {error}"))
     }
 
     fn too_large(&self) -> Failure {

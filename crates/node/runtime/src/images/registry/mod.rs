@@ -19,6 +19,8 @@ mod retry;
 mod tests;
 mod token;
 
+use std::io;
+
 use http::Method;
 use isopod_cri::Reference;
 use sha2::{Digest, Sha256};
@@ -58,6 +60,8 @@ enum Kind {
     TooLarge,
     /// A local failure, such as a disk error.
     Local,
+    /// The node's disk or its quota is full.
+    DiskFull,
 }
 
 /// A failed request to one host.
@@ -206,7 +210,11 @@ impl Failures {
         let Some(Failure { kind, message }) = self.0 else {
             return Error::Registry(format!("pull {image}: {what}: no host is configured for it"));
         };
-        let message = format!("pull {image}: {what}: {message}");
+        let context = format!("pull {image}: {what}");
+        if kind == Kind::DiskFull {
+            return Error::Io { context, source: io::Error::new(io::ErrorKind::StorageFull, message) };
+        }
+        let message = format!("{context}: {message}");
         match kind {
             Kind::NotFound => Error::NotFound(message),
             Kind::Unauthorized => Error::Unauthorized(message),

@@ -83,9 +83,12 @@ fn complete(batch: Vec<SmallFile>) -> Result<(), Error> {
     })
 }
 
-/// Names the entry that an error is about.
+/// Names the entry that an error is about. A full disk is not the layer's fault.
 pub(super) fn in_entry(path: &Path, error: Error) -> Error {
     match error {
+        Error::Io { context, source } if isopod_files::atomic::is_full(&source) => {
+            Error::Io { context: format!("layer entry {}: {context}", path.display()), source }
+        }
         Error::TooLarge(message) => Error::TooLarge(message),
         error => Error::Invalid(format!("layer entry {}: {error}", path.display())),
     }
