@@ -12,8 +12,9 @@ use std::path::{Component, Path, PathBuf};
 use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
 use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::Mode;
-use nix::unistd::{Gid, Uid, fchownat};
+use nix::unistd::{Gid, Uid, fchdir, fchownat};
 
 use crate::error::{Context, Error};
 use crate::images::{ImageRecord, ImageStore, Usage};
@@ -190,42 +191,56 @@ fn overlay(
 ) -> Result<(), Error> {
     let what = || format!("mount the root filesystem at {}", target.display());
     let layers = if layers.is_empty() { &[0] } else { layers };
-    let mut lower: Vec<String> = layers.iter().map(|layer| store.path(*layer)).collect();
+    let mut lower = layers.to_vec();
     if let Some(labels) = labels {
         // Access to mapped executables is checked against their label in the layer.
-        for layer in &lower {
-            relabel(Path::new(layer), &labels.layers)?;
+        for layer in layers {
+            relabel(Path::new(&store.path(*layer)), &labels.layers)?;
         }
         if writable.is_none() && lower.len() == 1 && layers != [0] {
             // A bind mount would have the label of the layer.
-            lower.push(store.path(0));
+            lower.push(0);
         }
     }
-    let mut options = String::new();
+    let mut upper = String::new();
     let dir = match writable {
         Some(dir) => Some(File::open(dir).what(what)?),
         None => None,
     };
     if let Some(dir) = &dir {
         let number = dir.as_raw_fd();
-        options = format!(",upperdir=/proc/self/fd/{number}/upper,workdir=/proc/self/fd/{number}/work");
+        upper = format!(",upperdir=/proc/self/fd/{number}/upper,workdir=/proc/self/fd/{number}/work");
     } else if let [only] = lower.as_slice() {
         // Without an upper directory overlayfs needs two layers, so a single one is bind-mounted.
-        return bind(Path::new(only), target, MsFlags::MS_RDONLY);
+        return bind(Path::new(&store.path(*only)), target, MsFlags::MS_RDONLY);
     }
-    let options = format!(
-        "lowerdir={}{options}{}{}",
-        lower.join(":"),
-        store.format.mount_option(),
-        mount_option(labels)
-    );
-    if options.len() > OPTIONS_BYTES_MAX {
+    let options = |paths: Vec<String>| {
+        format!("lowerdir={}{upper}{}{}", paths.join(":"), store.format.mount_option(), mount_option(labels))
+    };
+    let mount_at = |target: &Path, options: &str| match writable {
+        Some(_) => mount_writable(target, options),
+        None => mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options)),
+    };
+    let absolute = options(lower.iter().map(|layer| store.path(*layer)).collect());
+    if absolute.len() <= OPTIONS_BYTES_MAX {
+        return mount_at(target, &absolute).what(what);
+    }
+    // As in containerd, relative paths make room for more layers.
+    let relative = options(lower.iter().map(u64::to_string).collect());
+    if relative.len() > OPTIONS_BYTES_MAX {
         return Err(Error::TooLarge(format!("{}: the image has too many layers", what())));
     }
-    if dir.is_some() {
-        return mount_writable(target, &options).what(what);
-    }
-    mount(Some("overlay"), target, Some("overlay"), MsFlags::empty(), Some(options.as_str())).what(what)
+    let full_target = std::path::absolute(target).what(what)?;
+    in_directory(&store.root, || mount_at(&full_target, &relative)).what(what)
+}
+
+/// Calls `work` on a new thread whose working directory is `dir`. The rest of the process keeps its own.
+fn in_directory(dir: &File, work: impl FnOnce() -> nix::Result<()> + Send) -> std::io::Result<()> {
+    let enter = || unshare(CloneFlags::CLONE_FS).and_then(|()| fchdir(dir)).and_then(|()| work());
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, enter)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)).map_err(std::io::Error::from)
+    })
 }
 
 /// Bind-mounts a directory with no flags but `flags`, so that `noexec` or `nosuid` on the data directory does not
@@ -299,4 +314,34 @@ pub(crate) fn open_inside(root: BorrowedFd<'_>, path: &Path) -> nix::Result<Owne
         .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
     openat2(root, path, how)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::images::LAYERS_MAX;
+
+    #[test]
+    fn an_image_with_the_most_layers_is_mounted() {
+        let tmp = tempfile::tempdir_in("/var/tmp").unwrap();
+        let at = |name: &str| tmp.path().join(name);
+        let images = ImageStore::open(&at("store")).unwrap();
+        // Names grow with each layer that a store has ever unpacked.
+        let numbers: Vec<u64> = (10_u64.pow(13)..).take(LAYERS_MAX).collect();
+        for name in numbers.iter().map(u64::to_string) {
+            std::fs::create_dir_all(images.layers_root().join(&name).join(&name)).unwrap();
+        }
+        for name in ["upper", "work", "rootfs"] {
+            std::fs::create_dir(at(name)).unwrap();
+        }
+        let layers = Layers::open(&images, Snapshotter::Overlayfs, None).unwrap();
+        let before = std::env::current_dir().unwrap();
+        for writable in [None, Some(tmp.path())] {
+            overlay(&layers, &numbers, writable, &at("rootfs"), None).unwrap();
+            let count = std::fs::read_dir(at("rootfs")).map(Iterator::count);
+            unmount(&at("rootfs")).unwrap();
+            assert_eq!(count.unwrap(), LAYERS_MAX);
+        }
+        assert_eq!(std::env::current_dir().unwrap(), before);
+    }
 }

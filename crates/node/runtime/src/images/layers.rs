@@ -28,6 +28,9 @@ use super::{ImageConfig, ImageRecord, ImageStore, Usage, background, durable};
 use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
 
+/// Limit on the layers of an image. The mount options of overlayfs have one page, which fits this many directory names
+/// of up to 14 digits.
+pub(crate) const LAYERS_MAX: usize = 250;
 /// Limit on the decompressed stream of a layer. Besides files it has headers, and any data after the last entry.
 const STREAM_BYTES_MAX: u64 = 2 * LAYER_BYTES_MAX;
 /// Layers that one import stages at once, with four threads each.
@@ -72,6 +75,14 @@ pub(super) struct StagedLayer {
     dir: LayerDir,
 }
 
+/// Refuses an image that could not be mounted.
+pub(super) fn check_layer_count(count: usize) -> Result<(), Error> {
+    match count > LAYERS_MAX {
+        true => Err(Error::TooLarge(format!("the image has {count} layers, and the limit is {LAYERS_MAX}"))),
+        false => Ok(()),
+    }
+}
+
 impl ImageStore {
     /// Whether a layer is already unpacked.
     pub(crate) fn has_layer(&self, chain_id: &str) -> Result<bool, Error> {
@@ -104,6 +115,7 @@ impl ImageStore {
         chain_ids: &[String],
         stage: &(dyn Fn(&LayerStack, usize) -> Result<StagedLayer, Error> + Sync),
     ) -> Result<(), Error> {
+        check_layer_count(chain_ids.len())?;
         let (stack, next, failure) = (LayerStack::new(chain_ids), AtomicUsize::new(0), OnceLock::new());
         let install = |i: usize| {
             let staged = (!self.has_layer(&chain_ids[i])?).then(|| stage(&stack, i)).transpose()?;

@@ -53,6 +53,8 @@ use index::Index;
 pub(crate) use index::remove_tree;
 pub use index::{ImageRecord, LayerRecord};
 use keyed_locks::KeyedLocks;
+#[cfg(test)]
+pub(crate) use layers::LAYERS_MAX;
 pub(crate) use lower::{LowerEntry, LowerLayers};
 pub(crate) use node::NodeImages;
 pub use node::SharedStores;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use isopod_cri::Reference;
 
 use super::config::{Descriptor, Manifest};
-use super::layers::Keep;
+use super::layers::{Keep, check_layer_count};
 use super::peers::{Origin, TargetImage};
 use super::registry::{PartialBlob, Registry, ResolvedImage, Sharing, Source};
 use super::{
@@ -17,9 +17,6 @@ use super::{
 };
 use crate::client::blocking;
 use crate::error::{Context, Error};
-
-/// Limit on the layers of an image, since overlayfs limits its mount options to one page.
-const LAYERS_MAX: usize = 250;
 
 impl ImageStore {
     /// Pulls an image. What a failed pull has stored stays for the next one, unless the disk is full.
@@ -176,8 +173,6 @@ fn image_config<'a>(image: &Reference, manifest: &'a Manifest) -> Result<&'a Des
             "{image} is not a container image but an artifact of type {kind}"
         )));
     }
-    if manifest.layers.len() > LAYERS_MAX {
-        return Err(Error::TooLarge(format!("{image}: more than {LAYERS_MAX} layers")));
-    }
+    check_layer_count(manifest.layers.len())?;
     Ok(config)
 }

@@ -195,6 +195,13 @@ async fn a_pull_that_fills_the_disk_leaves_nothing() {
 }
 
 #[tokio::test]
+async fn a_pull_of_too_many_layers_is_refused() {
+    let layers = [&b""[..]; 251];
+    let error = Fixture::new().await.pull(&layers, &layers).await.unwrap_err();
+    assert_eq!(error.to_string(), "the image has 251 layers, and the limit is 250");
+}
+
+#[tokio::test]
 async fn a_layer_is_unpacked_again_if_its_download_starts_again() {
     let (fixture, right) = (Fixture::new().await, layer("right", LARGE_BYTES));
     fixture.respond(&digest(&right), full(layer("wrong", LARGE_BYTES)[..LARGE_BYTES].to_vec()));

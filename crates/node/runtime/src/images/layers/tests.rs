@@ -109,6 +109,18 @@ fn a_layer_is_synced_when_it_is_complete_and_before_the_index_names_it() {
 }
 
 #[test]
+fn an_import_of_too_many_layers_is_refused_before_any_is_unpacked() {
+    let (_root, store) = store();
+    let error = |count| {
+        store
+            .install_layers(&chain_ids(count), &|_, _| Err(Error::invalid("staged")))
+            .unwrap_err()
+            .to_string()
+    };
+    assert_eq!([250, 251].map(error), ["staged", "the image has 251 layers, and the limit is 250"]);
+}
+
+#[test]
 fn a_layer_that_a_crash_left_staged_is_removed_at_the_next_start() {
     let ((root, store), stack) = (store(), LayerStack::new(&chain_ids(1)));
     std::mem::forget(stage(&store, &stack, 0, &layer(&[(Regular, "file", "content")])).unwrap());
