@@ -199,7 +199,7 @@ impl ImageStore {
         ImageConfig::parse(&bytes)
     }
 
-    /// The directories of the image's layers, top first, in the order that overlayfs expects.
+    /// The directories of the image's visible layers, top first, in the order that overlayfs expects.
     pub fn layer_dirs(&self, image: &ImageRecord) -> Result<Vec<u64>, Error> {
         let dirs = self.layer_numbers(&image.chain_ids)?;
         if dirs.iter().any(|dir| matches!(self.layer_path(*dir).try_exists(), Ok(false))) {
@@ -209,10 +209,24 @@ impl ImageStore {
         Ok(dirs)
     }
 
-    /// Names of the directories of layers by their chain ids, in reverse order.
+    /// Names of the directories of layers by their chain ids, in reverse order. They end with a layer whose root is
+    /// opaque, since overlayfs ignores that mark on a root.
     fn layer_numbers(&self, chain_ids: &[String]) -> Result<Vec<u64>, Error> {
-        let index = self.index()?;
-        chain_ids.iter().rev().map(|chain| Ok(index.layer(chain)?.dir)).collect()
+        let (index, mut numbers) = (self.index()?, Vec::new());
+        for chain in chain_ids.iter().rev() {
+            let number = index.layer(chain)?.dir;
+            numbers.push(number);
+            let path = self.layer_path(number);
+            match index.format.is_opaque(&path) {
+                Ok(true) => break,
+                Err(e) if e.kind() != std::io::ErrorKind::NotFound => {
+                    return Err(e).what(|| format!("read the attributes of {}", path.display()));
+                }
+                // `layer_dirs` reports a missing layer.
+                _ => {}
+            }
+        }
+        Ok(numbers)
     }
 
     /// The directory that holds the layer directories.

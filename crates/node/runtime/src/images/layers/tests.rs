@@ -9,6 +9,7 @@ use tar::EntryType::{self, Directory, Link, Regular};
 use super::*;
 use crate::images::digest::DigestReader;
 use crate::images::unpack::fuzz::append;
+use crate::layer_format::FORMATS;
 
 /// A tar stream and its digest. The text of an entry is its content, or the target of a link.
 fn layer(entries: &[(EntryType, &str, &str)]) -> (Vec<u8>, String) {
@@ -118,6 +119,26 @@ fn an_import_of_too_many_layers_is_refused_before_any_is_unpacked() {
             .to_string()
     };
     assert_eq!([250, 251].map(error), ["staged", "the image has 251 layers, and the limit is 250"]);
+}
+
+#[test]
+fn an_opaque_root_hides_the_layers_below() {
+    let layers = [
+        layer(&[(Regular, "old", "")]),
+        layer(&[(Regular, ".wh..wh..opq", ""), (Regular, "new", "")]),
+        layer(&[(Regular, "top", "")]),
+    ];
+    for format in FORMATS {
+        // Not on a tmpfs, which may have no attributes.
+        let root = tempfile::tempdir_in("/var/tmp").unwrap();
+        let store = ImageStore::open_for(root.path(), None).unwrap();
+        store.change(|index| Ok(std::mem::replace(&mut index.format, format))).unwrap();
+        store.install_layers(&chain_ids(3), &|stack, i| stage(&store, stack, i, &layers[i])).unwrap();
+        let dirs =
+            store.layer_dirs(&ImageRecord { chain_ids: chain_ids(3), ..ImageRecord::default() }).unwrap();
+        let names: Vec<_> = store.merged(&dirs, format).entries().unwrap().into_keys().collect();
+        assert_eq!(names, ["new", "top"], "{format:?}");
+    }
 }
 
 #[test]
