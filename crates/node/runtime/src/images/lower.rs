@@ -67,6 +67,10 @@ impl LowerLayers {
         Self { dirs, format }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.dirs.is_empty()
+    }
+
     /// Lists the merged directory, without following links.
     pub(crate) fn entries(&self) -> std::io::Result<BTreeMap<OsString, LowerEntry>> {
         let mut entries = BTreeMap::new();

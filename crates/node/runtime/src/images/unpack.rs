@@ -15,6 +15,7 @@ mod names;
 mod reader;
 #[cfg(test)]
 mod tests;
+mod whiteouts;
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -49,9 +50,10 @@ pub(crate) const LAYER_BYTES_MAX: u64 = 128 << 30;
 /// Is called with the path and the size of each file whose content comes next in the stream, as it is.
 pub(super) type OnFile<'a> = &'a dyn Fn(&Path, u64) -> std::io::Result<()>;
 
-/// A layer that lacks only the metadata that its directories take from the lower layers.
+/// A layer that lacks only what depends on the lower layers: the metadata of its directories, and which whiteouts stay.
 pub(super) struct Unpacked {
     directories: Directories,
+    may_have_whiteouts: bool,
     usage: Usage,
 }
 
@@ -60,6 +62,12 @@ impl Unpacked {
     pub(super) fn finish(mut self) -> Result<Usage, Error> {
         self.directories.inherit()?;
         self.directories.restore_times()?;
+        // The native snapshotter, which alone reads the portable format, never shows a whiteout.
+        if self.may_have_whiteouts && self.directories.lower.format != LayerFormat::Portable {
+            let what = || "remove unused whiteouts".to_owned();
+            let root = self.directories.open(Path::new(".")).what(what)?;
+            whiteouts::remove_unmerged(root, self.directories.lower.get()?).what(what)?;
+        }
         Ok(self.usage)
     }
 }
@@ -78,14 +86,17 @@ pub(super) fn unpack_entries(
     std::thread::scope(|scope| {
         let (directories, small_files) = (Directories::new(root, lower), SmallFiles::new(scope));
         let mut unpacker = Unpacker { directories, small_files, format, usage: Usage::default(), bytes_max };
+        let mut may_have_whiteouts = false;
         while let Some(entry) = reader.next_entry()? {
             unpacker.usage.inodes += 1;
             if unpacker.usage.inodes + unpacker.directories.implied > ENTRIES_MAX {
                 return Err(Error::TooLarge(format!("layer has more than {ENTRIES_MAX} entries")));
             }
             let path = clean(&entry.name);
-            let is_file = entry.kind == Kind::File
-                && path.file_name().is_some_and(|name| !name.as_bytes().starts_with(b".wh."));
+            let is_whiteout = path.file_name().is_some_and(|name| name.as_bytes().starts_with(b".wh."));
+            let is_file = entry.kind == Kind::File && path.file_name().is_some() && !is_whiteout;
+            // A device is a whiteout if it has the number 0, or is skipped.
+            may_have_whiteouts |= is_whiteout || matches!(entry.kind, Kind::CharDevice | Kind::BlockDevice);
             if let Some(on_file) = on_file.filter(|_| is_file && !reader.is_sparse()) {
                 on_file(&path, entry.stored_bytes()?).what(|| "write the layer's recipe".to_owned())?;
             }
@@ -94,7 +105,7 @@ pub(super) fn unpack_entries(
         }
         unpacker.small_files.finish()?;
         unpacker.directories.restore_times()?;
-        Ok(Unpacked { directories: unpacker.directories, usage: unpacker.usage })
+        Ok(Unpacked { directories: unpacker.directories, may_have_whiteouts, usage: unpacker.usage })
     })
 }
 

@@ -166,7 +166,7 @@ impl Directories {
         Ok(())
     }
 
-    fn open(&self, path: &Path) -> nix::Result<OwnedFd> {
+    pub(super) fn open(&self, path: &Path) -> nix::Result<OwnedFd> {
         let how = OpenHow::new()
             .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);

@@ -280,13 +280,51 @@ fn unpack_preserves_files_links_modes_and_owners() {
 
 #[test]
 fn oci_whiteouts_become_overlayfs_whiteouts() {
+    let (lower, outcome) = Layer::new().add(EntryType::Regular, "etc/gone", 0o644, "", b"").unpack();
+    outcome.unwrap();
     let (dir, outcome) = Layer::new()
         .add(EntryType::Regular, "etc/.wh.gone", 0o644, "", b"")
         .add(EntryType::Regular, "var/.wh..wh..opq", 0o644, "", b"")
-        .unpack();
+        .unpack_on(&[&lower]);
     outcome.unwrap();
     let gone = std::fs::symlink_metadata(dir.path().join("layer/etc/gone")).unwrap();
     assert!(gone.file_type().is_char_device() && gone.rdev() == 0);
+}
+
+#[test]
+fn whiteouts_stay_only_in_directories_that_overlayfs_merges() {
+    let files = |names: &str| {
+        let layer = Layer::new().add(EntryType::Directory, "new", 0o755, "", b"");
+        names.split(' ').fold(layer, |layer, name| layer.add(EntryType::Regular, name, 0o644, "", b""))
+    };
+    let whiteouts = |layer: &tempfile::TempDir| {
+        let (root, mut found) = (layer.path().join("layer"), Vec::new());
+        isopod_dir_tree::for_each_file(&root, &mut |entry, metadata| {
+            if metadata.file_type().is_char_device() {
+                found.push(entry.path().strip_prefix(&root).unwrap().display().to_string());
+            }
+            Ok(())
+        })
+        .unwrap();
+        found.sort();
+        found.join(" ")
+    };
+    for format in [LayerFormat::Overlay, LayerFormat::UserOverlay] {
+        let (lower, outcome) =
+            files("x a/b/x opaque/d/x again/x file .wh.y new/.wh.y").unpack_as(format, &[]);
+        outcome.unwrap();
+        assert_eq!(whiteouts(&lower), "");
+        assert_eq!(lower.path().join("layer/new").metadata().unwrap().mtime(), 1000);
+        for (names, kept) in [
+            (".wh.x a/b/.wh.x a/none/.wh.x none/d/.wh.x file/.wh.x", "a/b/x x"),
+            ("opaque/.wh.x opaque/d/.wh.x opaque/.wh..wh..opq again/.wh.x .wh.again a/.wh.b", "a/b"),
+            (".wh.x a/b/.wh.x .wh..wh..opq", ""),
+        ] {
+            let (upper, outcome) = files(names).unpack_as(format, &[&lower]);
+            outcome.unwrap();
+            assert_eq!(whiteouts(&upper), kept, "{format:?} {names}");
+        }
+    }
 }
 
 #[test]
