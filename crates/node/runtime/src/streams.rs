@@ -1,4 +1,7 @@
 //! The streaming server's backend: exec, attach and port-forward on containers.
+//!
+//! As with containerd, an exec with pipes lasts until they close, which the command's children can delay, and one with a
+//! terminal ends with its command.
 #![allow(unsafe_code, reason = "the size of a terminal is set by system call")]
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -28,7 +31,7 @@ use crate::processes::output_pipe;
 use crate::runtime::Inner;
 use crate::shim::protocol::{Exec, Streams as Wanted};
 
-/// Output that stays silent this long after the process exited is held open by its children.
+/// How long a client that detaches by ending its input still gets output.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// A port in a local pod accepts immediately or not at all.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,10 +86,15 @@ impl Terminal {
         registered.map(Self).map_err(std::io::Error::from).what(|| "set up the terminal".to_owned())
     }
 
-    /// Returns zero at EOF.
-    async fn read(&self, buffer: &mut [u8]) -> usize {
+    /// Returns zero at EOF, or when the process has `exited` and nothing is left to read.
+    async fn read(&self, buffer: &mut [u8], exited: &CancellationToken) -> usize {
         loop {
-            let Ok(mut guard) = self.0.readable().await else { return 0 };
+            let Some(ready) = exited.run_until_cancelled(self.0.readable()).await else {
+                tokio::task::coop::consume_budget().await;
+                // Unlike the readiness event, a read waits for the bytes that the kernel has yet to pass on.
+                return nix::unistd::read(self.0.get_ref(), buffer).unwrap_or(0);
+            };
+            let Ok(mut guard) = ready else { return 0 };
             match guard.try_io(|fd| nix::unistd::read(fd.get_ref(), buffer).map_err(std::io::Error::from)) {
                 Ok(outcome) => return outcome.unwrap_or(0),
                 Err(_would_block) => {}
@@ -141,10 +149,10 @@ impl Terminal {
 
 /// Copies output to the client, and closes the client's stream at EOF. A slow client still gets everything that the
 /// process wrote.
-async fn copy_out(mut from: Receiver, to: Option<Output>, exited: &CancellationToken) {
+async fn copy_out(mut from: Receiver, to: Option<Output>) {
     let Some(mut to) = to else { return };
     let (mut buffer, mut busy) = (ReadBuffer::for_frames(), BusyPipe::default());
-    while let Some(Ok(bytes @ [_, ..])) = within_drain(exited, busy.wait_for(buffer.read(&mut from))).await {
+    while let Ok(bytes @ [_, ..]) = busy.wait_for(buffer.read(&mut from)).await {
         busy.moved(&from, bytes.len());
         if to.write_all(bytes).await.is_err() {
             break;
@@ -230,15 +238,22 @@ impl Inner {
             only_exit: false,
         };
         let numbers: Vec<_> = theirs.iter().map(AsRawFd::as_raw_fd).collect();
-        let replies = container.sandbox.shim.exec(exec, &numbers).await?;
+        let mut replies = container.sandbox.shim.exec(exec, &numbers).await?;
         drop(theirs);
-        let exited = CancellationToken::new();
         let outputs = async {
-            let stdout = OptionFuture::from(stdout.map(|pipe| copy_out(pipe, streams.stdout, &exited)));
-            let stderr = OptionFuture::from(stderr.map(|pipe| copy_out(pipe, streams.stderr, &exited)));
+            let stdout = OptionFuture::from(stdout.map(|pipe| copy_out(pipe, streams.stdout)));
+            let stderr = OptionFuture::from(stderr.map(|pipe| copy_out(pipe, streams.stderr)));
             tokio::join!(stdout, stderr);
+            Ok::<(), Error>(())
         };
-        until_exit(replies, copy_in(streams.stdin, to_stdin), outputs, &exited).await
+        let ended = async { tokio::try_join!(replies.exited(), outputs) };
+        tokio::pin!(ended);
+        // A child may read the input after the command has exited.
+        let (exit, ()) = tokio::select! {
+            outcome = &mut ended => outcome?,
+            () = copy_in(streams.stdin, to_stdin) => ended.await?,
+        };
+        Ok(exit.code)
     }
 
     async fn exec_terminal(&self, command: &Command, streams: Streams) -> Result<i32, Error> {
@@ -261,7 +276,8 @@ impl Inner {
         let output = async {
             let Some(mut stdout) = streams.stdout else { return };
             let mut buffer = vec![0; TERMINAL_READ_BYTES];
-            while let Some(n) = within_drain(&exited, terminal.read(&mut buffer)).await {
+            loop {
+                let n = terminal.read(&mut buffer, &exited).await;
                 if n == 0 || stdout.write_all(&buffer[..n]).await.is_err() {
                     break;
                 }
@@ -298,8 +314,8 @@ impl Inner {
         let to_container = replies.fds.pop();
         let exited = CancellationToken::new();
         let outputs = async {
-            let stdout = OptionFuture::from(stdout.map(|pipe| copy_out(pipe, streams.stdout, &exited)));
-            let stderr = OptionFuture::from(stderr.map(|pipe| copy_out(pipe, streams.stderr, &exited)));
+            let stdout = OptionFuture::from(stdout.map(|pipe| copy_out(pipe, streams.stdout)));
+            let stderr = OptionFuture::from(stderr.map(|pipe| copy_out(pipe, streams.stderr)));
             tokio::join!(stdout, stderr);
         };
         // As with containerd, the end of the client's input ends the session if the container's stdin stays open.
@@ -392,22 +408,32 @@ mod tests {
 
     use super::*;
 
-    /// The client reads an hour later, and a child holds the output open.
+    const HOUR: Duration = Duration::from_secs(3600);
+
     #[tokio::test(start_paused = true)]
-    async fn a_slow_client_loses_nothing() {
+    async fn output_is_copied_until_its_pipe_closes_however_slow_both_sides_are() {
         let (receiver, output) = output_pipe().unwrap();
         let mut output = std::fs::File::from(output);
-        output.write_all(&[b'x'; 60_000]).unwrap();
         let (to_client, mut client) = tokio::io::duplex(1000);
-        let exited = CancellationToken::new();
-        exited.cancel();
-        let copied =
-            tokio::spawn(async move { copy_out(receiver, Some(Box::new(to_client)), &exited).await });
-        tokio::time::sleep(Duration::from_secs(3600)).await;
+        let copied = tokio::spawn(copy_out(receiver, Some(Box::new(to_client))));
+        tokio::time::sleep(HOUR).await;
+        output.write_all(&[b'x'; 60_000]).unwrap();
+        drop(output);
+        tokio::time::sleep(HOUR).await;
         let mut seen = Vec::new();
         client.read_to_end(&mut seen).await.unwrap();
         assert_eq!(seen.len(), 60_000);
         copied.await.unwrap();
-        drop(output);
+    }
+
+    #[tokio::test]
+    async fn a_terminal_that_a_child_holds_open_ends_after_the_output_of_its_process() {
+        let pair = nix::pty::openpty(None, None).unwrap();
+        let terminal = Terminal::new(pair.master).unwrap();
+        nix::unistd::write(&pair.slave, b"last").unwrap();
+        let (exited, mut buffer) = (CancellationToken::new(), [0; 16]);
+        exited.cancel();
+        assert_eq!(terminal.read(&mut buffer, &exited).await, 4);
+        assert_eq!(terminal.read(&mut buffer, &exited).await, 0);
     }
 }

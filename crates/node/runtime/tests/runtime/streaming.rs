@@ -87,6 +87,17 @@ async fn exec_and_attach_stream_stdio_over_websocket() {
     ws.send(Message::binary(b"\0\x04".to_vec())).await.unwrap();
     assert!(read(&mut ws, "").await[3].contains("\"Success\""));
 
+    // A child keeps the pipes for as long as it likes, but not a terminal.
+    let mut ws = exec(false, true, "exec 3<&0; (sleep 1; echo late; cat <&3) & exit 3").await;
+    assert_eq!(read(&mut ws, "late\n").await[1], "late\n");
+    ws.send(Message::binary(b"\0input".to_vec())).await.unwrap();
+    ws.send(Message::binary(vec![255, 0])).await.unwrap();
+    let [_, out, _, status] = read(&mut ws, "").await;
+    assert!(out == "input" && status.contains("exit code: 3"), "{out} {status}");
+    let mut ws = exec(true, false, "trap '' HUP; sleep 1000 & echo last").await;
+    let [_, out, _, status] = read(&mut ws, "").await;
+    assert!(out == "last\r\n" && status.contains("\"Success\""), "{out} {status}");
+
     let mut ws = exec(false, false, "nothere").await;
     assert!(read(&mut ws, "").await[3].contains(r#""message":"127""#));
 
