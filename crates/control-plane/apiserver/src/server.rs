@@ -71,6 +71,7 @@ pub struct ApiServer {
     pub(crate) scraper: crate::tunnel::scrape::Scraper,
     pub(crate) tunnels: crate::tunnel::reverse::Tunnels,
     pub(crate) kubelet_port: isopod_streaming::InProcessPort,
+    pub(crate) kubelet_streams: isopod_streaming::OpenStreams,
     pub(crate) version_change: crate::cluster_version::change::VersionChange,
     allocator: Allocator,
     pub(crate) shutdown: CancellationToken,
@@ -153,6 +154,7 @@ impl ApiServer {
                 scraper: crate::tunnel::scrape::Scraper::default(),
                 tunnels: crate::tunnel::reverse::Tunnels::default(),
                 kubelet_port: isopod_streaming::InProcessPort::default(),
+                kubelet_streams: isopod_streaming::OpenStreams::default(),
                 version_change: crate::cluster_version::change::VersionChange::default(),
                 draining: shutdown.child_token(),
                 termination: Termination::new(

@@ -70,18 +70,28 @@ pub fn keep(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
+        let report = |reached: Reached| {
+            if !stop.is_cancelled() {
+                tell(reached);
+            }
+        };
         let mut failures = 0_u32;
         loop {
             let tried = async {
                 // If the kubelet is not listening yet, the API server would consider it unreachable.
                 let listens = TcpStream::connect(kubelet).await.is_ok();
                 match client().filter(|_| listens) {
-                    Some(client) => open(&client, kubelet, &tell).await,
+                    Some(client) => open(&client, kubelet, &report).await,
                     None => Ok(RETRY_MIN),
                 }
             };
+            // Execs send their last status through the tunnel.
+            let stopped = async {
+                stop.cancelled().await;
+                tokio::time::sleep(isopod_streaming::STOP_GRACE).await;
+            };
             let tried = tokio::select! {
-                () = stop.cancelled() => return,
+                () = stopped => return,
                 tried = tried => tried,
             };
             let pause = match tried {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use serde::Deserialize;
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use crate::backend::{Backend, Command, Streams, TerminalSize};
 use crate::closing::DisconnectPolicy;
@@ -115,13 +116,14 @@ async fn left(connection: &mut Connection) {
     }
 }
 
-/// Serves an exec or attach.
+/// Serves an exec or attach, which fails at [`stopping`](crate::stopping).
 pub(crate) async fn serve(
     mut connection: Connection,
     backend: Arc<dyn Backend>,
     kind: Kind,
     command: Command,
     protocol: &str,
+    stopping: &CancellationToken,
 ) -> Result<(), Error> {
     let version_3 = !matches!(protocol, "v2.channel.k8s.io" | "channel.k8s.io");
     let wants_resize = command.tty && version_3;
@@ -148,19 +150,25 @@ pub(crate) async fn serve(
             }
         });
     }
-    let abandoned = async {
-        left(&mut connection).await;
-        connection.abandon();
-        closing.wait().await;
-    };
-    let outcome = tokio::select! {
-        outcome = run(&*backend, kind, &command, streams) => outcome,
-        () = abandoned => return Ok(()),
-    };
-    let last = match protocol {
+    let status_of = |outcome: Result<i32, Error>| match protocol {
         "v4.channel.k8s.io" => status::of_exit(&outcome).to_string(),
         _ => status::text_of_exit(&outcome),
     };
+    let abandoned = async {
+        left(&mut connection).await;
+        // The client is still there if a stopping server has half-closed for it.
+        error.finish_now(status_of(Err(Error::Interrupted)).as_bytes());
+        connection.abandon();
+        closing.wait().await;
+    };
+    // A command that ends because its input was cut short has not succeeded.
+    let outcome = tokio::select! {
+        biased;
+        () = abandoned => return Ok(()),
+        () = stopping.cancelled() => Err(Error::Interrupted),
+        outcome = run(&*backend, kind, &command, streams) => outcome,
+    };
+    let last = status_of(outcome);
     if !last.is_empty() {
         error.write(last.as_bytes()).await?;
     }

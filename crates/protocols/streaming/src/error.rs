@@ -15,6 +15,9 @@ pub enum Error {
     /// The peer timed out.
     #[error("timed out: {0}")]
     Timeout(&'static str),
+    /// A server on the session's way has stopped, or the client has left.
+    #[error("the stream was closed before the command ended: the API server or the node is stopping")]
+    Interrupted,
     /// The backend failed.
     #[error("{0}")]
     Backend(String),

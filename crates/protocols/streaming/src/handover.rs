@@ -11,13 +11,16 @@ use std::sync::{Arc, Weak};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use http::Request;
+use http::{HeaderMap, Request, Response};
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use isopod_http_connection::mounted::Handler;
 use parking_lot::Mutex;
 use tokio::io::DuplexStream;
 use tokio_util::sync::CancellationToken;
+
+use crate::pipe::pipe_until;
+use crate::stopping::{STOP_GRACE, needs_status};
 
 /// What is kept until a connection closes.
 type Guards = Vec<Arc<Mutex<dyn Send>>>;
@@ -55,41 +58,57 @@ impl Handover {
         self
     }
 
-    /// Closes the connection at `shutdown`.
+    /// Closes the connection at `shutdown`, or up to [`STOP_GRACE`] later if its client must get a status first.
     #[must_use]
     pub fn until(mut self, shutdown: CancellationToken) -> Self {
         self.shutdowns.push(shutdown);
         self
     }
 
-    /// Copies bytes between the connection and a server in another process, once both are upgraded.
-    pub fn pipe_to(self, server: OnUpgrade) {
-        self.spawn(|client, guards| async move {
+    /// Copies bytes between the connection and a server in another process, which has sent the 101 `response`.
+    pub fn pipe_to<B>(self, response: &mut Response<B>) {
+        let server = hyper::upgrade::on(&mut *response);
+        self.spawn(response.headers(), |client, guards, stopping| async move {
             let _guards = guards;
             if let Ok(server) = server.await {
-                crate::pipe(client, TokioIo::new(server)).await;
+                pipe_until(client, TokioIo::new(server), &stopping).await;
             }
         });
     }
 
-    /// Serves the connection in a new task, once it is upgraded. `serve` drops the guards with the connection.
-    pub(crate) fn spawn<F>(self, serve: impl FnOnce(TokioIo<Upgraded>, Guards) -> F + Send + 'static)
-    where
+    /// Serves the connection in a new task, once a response with these `headers` has upgraded it. `serve` drops the
+    /// guards with the connection. Its token is cancelled when it has [`STOP_GRACE`] left.
+    pub(crate) fn spawn<F>(
+        self,
+        headers: &HeaderMap,
+        serve: impl FnOnce(TokioIo<Upgraded>, Guards, CancellationToken) -> F + Send + 'static,
+    ) where
         F: Future<Output = ()> + Send + 'static,
     {
         let Self { upgrade, guards, shutdowns } = self;
+        let (has_grace, stopping) = (needs_status(headers), CancellationToken::new());
+        let stop = stopping.clone();
         let served = async move {
             match upgrade.await {
-                Ok(connection) => serve(TokioIo::new(connection), guards).await,
+                Ok(connection) => serve(TokioIo::new(connection), guards, stopping).await,
                 Err(error) => tracing::debug!(%error, "failed to upgrade streaming connection"),
             }
         };
-        tokio::spawn(async move {
+        let stopped = async move {
             let mut shutdowns: FuturesUnordered<_> =
                 shutdowns.into_iter().map(CancellationToken::cancelled_owned).collect();
+            if shutdowns.next().await.is_none() {
+                std::future::pending::<()>().await;
+            }
+            if has_grace {
+                stop.cancel();
+                tokio::time::sleep(STOP_GRACE).await;
+            }
+        };
+        tokio::spawn(async move {
             tokio::select! {
                 () = served => {}
-                Some(()) = shutdowns.next() => {}
+                () = stopped => {}
             }
         });
     }

@@ -23,6 +23,7 @@ mod portforward;
 mod server;
 pub mod spdy;
 mod status;
+mod stopping;
 mod tokens;
 mod websocket;
 
@@ -34,4 +35,5 @@ pub use error::Error;
 pub use handover::{Handover, InProcessPort, InProcessServer};
 pub use pipe::pipe;
 pub use server::StreamingServer;
+pub use stopping::{OpenStreams, STOP_GRACE};
 pub use websocket::WEBSOCKET_MESSAGE_BYTES_MAX;

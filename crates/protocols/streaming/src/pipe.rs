@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::buffer::{ReadBuffer, write_records};
-use crate::closing::DISCARD_BYTES_MAX;
+use crate::closing::{DISCARD_BYTES_MAX, discard};
 use crate::command::LINGER;
 
 /// Once one side has ended, the other is closed after it has been silent for this long. Upstream closes it at once,
@@ -17,11 +17,30 @@ const SILENCE: Duration = Duration::from_secs(10 * 60);
 
 /// Copies bytes until both sides have closed, or one has and the other does not follow.
 pub async fn pipe(client: impl AsyncRead + AsyncWrite + Send, server: impl AsyncRead + AsyncWrite + Send) {
-    let (from_client, to_client) = tokio::io::split(client);
-    let (from_server, to_server) = tokio::io::split(server);
+    pipe_until(client, server, &CancellationToken::new()).await;
+}
+
+/// As [`pipe`]. At `stopping`, the server sees the end of the client's bytes, and can still answer.
+pub(crate) async fn pipe_until(
+    client: impl AsyncRead + AsyncWrite + Send,
+    server: impl AsyncRead + AsyncWrite + Send,
+    stopping: &CancellationToken,
+) {
+    let (mut from_client, to_client) = tokio::io::split(client);
+    let (from_server, mut to_server) = tokio::io::split(server);
     let one_ended = CancellationToken::new();
+    let inbound = async {
+        let is_stopping = tokio::select! {
+            () = carry(&mut from_client, &mut to_server, &one_ended) => false,
+            () = stopping.cancelled() => true,
+        };
+        if is_stopping {
+            let _ = to_server.shutdown().await;
+            discard(&mut from_client).await;
+        }
+    };
     let both = async {
-        tokio::join!(carry(from_client, to_server, &one_ended), carry(from_server, to_client, &one_ended));
+        tokio::join!(inbound, carry(from_server, to_client, &one_ended));
     };
     tokio::select! {
         () = both => {}

@@ -17,17 +17,18 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream};
 use tokio::sync::OwnedMutexGuard;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
+use tokio_util::sync::CancellationToken;
 
 use crate::backend::{Backend, Session};
 use crate::command::Kind;
 use crate::handover::Handover;
 use crate::idle::Watched;
 use crate::pipe::linger;
+use crate::stopping::STREAM_PROTOCOL;
 use crate::tokens::Tokens;
 use crate::{Error, command, portforward, spdy, websocket};
 
 const SPDY: &str = "SPDY/3.1";
-const STREAM_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 /// Maximum concurrent sessions, each of which holds buffers and tasks. One user cannot take all of them, even through
 /// three API servers.
 const SESSIONS_MAX: usize = 4000;
@@ -160,12 +161,12 @@ impl StreamingServer {
         *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
         negotiated.fill(response.headers_mut());
         let backend = self.inner.backend.clone();
-        client.spawn(|connection, guards| async move {
+        client.spawn(response.headers(), |connection, guards, stopping| async move {
             // The session's tasks hold the lock, and the last of them gives the connection back.
             let connection = Arc::new(tokio::sync::Mutex::new(connection));
             let lent = Pin::new(connection.clone().lock_owned().await);
             let served = async move {
-                if let Err(e) = negotiated.run(lent, backend, session).await {
+                if let Err(e) = negotiated.run(lent, backend, session, &stopping).await {
                     tracing::debug!("streaming session failed: {e}");
                 }
                 drop(permit);
@@ -302,13 +303,19 @@ impl NegotiatedUpgrade {
         }
     }
 
-    async fn run(self, mut io: Lent, backend: Arc<dyn Backend>, session: Session) -> Result<(), Error> {
+    async fn run(
+        self,
+        mut io: Lent,
+        backend: Arc<dyn Backend>,
+        session: Session,
+        stopping: &CancellationToken,
+    ) -> Result<(), Error> {
         // The 101 response may still be buffered. Once reads and writes are in two tasks, either could flush it.
         let flushed = tokio::time::timeout(HEAD_TIMEOUT, io.flush()).await;
         flushed.map_err(|_| Error::Timeout("the client did not read the response"))??;
         let (io, idle) = Watched::new(io);
         tokio::select! {
-            outcome = self.serve(io, backend, session) => outcome,
+            outcome = self.serve(io, backend, session, stopping) => outcome,
             () = idle => Err(Error::Timeout("the stream is idle")),
         }
     }
@@ -318,6 +325,7 @@ impl NegotiatedUpgrade {
         io: Watched<Lent>,
         backend: Arc<dyn Backend>,
         session: Session,
+        stopping: &CancellationToken,
     ) -> Result<(), Error> {
         let protocol = self.protocol.as_str();
         match (self.upgrade, session) {
@@ -335,10 +343,12 @@ impl NegotiatedUpgrade {
                 portforward::serve_channels(io, backend, sandbox, ports, protocol).await
             }
             (Upgrade::Spdy, Session::Exec(command)) => {
-                command::serve(spdy::Connection::serve(io), backend, Kind::Exec, command, protocol).await
+                let connection = spdy::Connection::serve(io);
+                command::serve(connection, backend, Kind::Exec, command, protocol, stopping).await
             }
             (Upgrade::Spdy, Session::Attach(command)) => {
-                command::serve(spdy::Connection::serve(io), backend, Kind::Attach, command, protocol).await
+                let connection = spdy::Connection::serve(io);
+                command::serve(connection, backend, Kind::Attach, command, protocol, stopping).await
             }
             (Upgrade::Spdy, Session::PortForward { sandbox, .. }) => {
                 portforward::serve(spdy::Connection::serve(io), backend, sandbox).await;

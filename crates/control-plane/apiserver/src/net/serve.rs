@@ -117,7 +117,8 @@ impl ApiServer {
             } else {
                 limits::SHUTDOWN_GRACE
             };
-            if tokio::time::timeout(grace, connections.wait()).await.is_err() {
+            let requests = tokio::time::timeout(grace, connections.wait());
+            if tokio::join!(requests, self.kubelet_streams.closed()).0.is_err() {
                 tracing::warn!("graceful shutdown timed out with requests still in flight");
             }
         })

@@ -284,7 +284,7 @@ async fn stream(server: &Arc<ApiServer>, ctx: &Ctx, backend: &Backend, uri: &str
     *request.headers_mut() = forwarded_headers(&ctx.parts.headers, identity, true);
     let host = backend.address.to_string().parse().map_err(|_| dial_error("bad address"))?;
     request.headers_mut().insert(header::HOST, host);
-    let (shutdown, guard) = (server.shutdown().clone(), ctx.stream_guard());
+    let (shutdown, guard) = (server.shutdown().clone(), (ctx.stream_guard(), server.kubelet_streams.guard()));
     let Some(kubelet) = backend.in_process(&server.kubelet_port).await.map_err(dial_error)? else {
         return upgrade(backend, request, client, shutdown, guard).await;
     };

@@ -186,7 +186,7 @@ pub(crate) async fn upgrade(
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(relay(answer));
     }
-    Handover::new(client).holding(guard).until(shutdown).pipe_to(hyper::upgrade::on(&mut answer));
+    Handover::new(client).holding(guard).until(shutdown).pipe_to(&mut answer);
     Ok(switched(answer.headers()))
 }
 

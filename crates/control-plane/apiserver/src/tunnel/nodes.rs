@@ -59,11 +59,15 @@ pub(crate) async fn open(server: &Arc<ApiServer>, ctx: &Ctx) -> HandlerResult {
     tokio::spawn(async move {
         let Ok(connection) = client.await else { return };
         tracing::info!(node, address = %kubelet.address, "kubelet is not directly reachable, using reverse tunnel");
+        let stopped = async {
+            server.shutdown().cancelled().await;
+            server.kubelet_streams.closed().await;
+        };
         tokio::select! {
             ended = server.tunnels.keep(&node, connection) => {
                 tracing::info!(node, ?ended, "reverse tunnel closed");
             }
-            () = server.shutdown().cancelled() => {}
+            () = stopped => {}
         }
     });
     Ok(response)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use isopod_client::Clock;
 use isopod_component_server::traces::Tracer;
 use isopod_cri::RuntimeService;
-use isopod_streaming::StreamingServer;
+use isopod_streaming::{OpenStreams, StreamingServer};
 use tokio_util::sync::CancellationToken;
 
 use crate::cgroups::{Cgroups, Gauges};
@@ -30,6 +30,7 @@ pub(crate) struct Context {
     pub(crate) runtime: Arc<dyn RuntimeService>,
     pub(crate) runtime_version: Arc<(String, String)>,
     pub(crate) streaming: Option<StreamingServer>,
+    pub(crate) open_streams: OpenStreams,
     pub(crate) pods: Arc<Pods>,
     pub(crate) cgroups: Arc<Cgroups>,
     pub(crate) stats: Arc<StatsContext>,

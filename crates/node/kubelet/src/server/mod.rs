@@ -85,7 +85,7 @@ pub(crate) async fn run(cx: Arc<Context>, listener: TcpListener) -> Result<(), E
     let limit = ConnectionLimit::new("kubelet", cx.config.connections_max);
     loop {
         let accepted = cx.shutdown.run_until_cancelled(limit.accept(&listener)).await;
-        let Some((stream, peer, permit)) = accepted else { return Ok(()) };
+        let Some((stream, peer, permit)) = accepted else { break };
         let server = server.clone();
         tokio::spawn(async move {
             let (shutdown, closing) = (server.cx.shutdown.clone(), CancellationToken::new());
@@ -98,6 +98,9 @@ pub(crate) async fn run(cx: Arc<Context>, listener: TcpListener) -> Result<(), E
             }
         });
     }
+    drop((listener, server));
+    cx.open_streams.closed().await;
+    Ok(())
 }
 
 /// What all connections share.

@@ -220,7 +220,7 @@ async fn try_tunnel(
     }
     let onward = onward.body(()).map_err(ProxyError::BuildMessage)?;
     let guard = request.extensions_mut().remove::<StreamGuard>();
-    let client = Handover::take(request).holding(guard).until(cx.shutdown.clone());
+    let client = Handover::take(request).holding((guard, cx.open_streams.guard())).until(cx.shutdown.clone());
     if let Some(server) = &cx.streaming {
         let (head, body) = server.respond(&onward, client).into_parts();
         return match head.status {
@@ -240,7 +240,7 @@ async fn try_tunnel(
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         return short_answer(response).await;
     }
-    client.pipe_to(hyper::upgrade::on(&mut response));
+    client.pipe_to(&mut response);
     switched(response.headers())
 }
 

@@ -106,6 +106,7 @@ pub(super) fn server(
         runtime: k.runtime.clone(),
         runtime_version: k.runtime_version.clone(),
         streaming,
+        open_streams: Default::default(),
         pods: k.pods.clone(),
         cgroups: k.cgroups.clone(),
         stats: stats(k, gauges),

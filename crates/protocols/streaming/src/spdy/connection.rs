@@ -98,6 +98,12 @@ impl Writer {
         self.send(&[], true).await
     }
 
+    /// Sends the last data without waiting for room, even if the client seems to be [`gone`](Self::gone).
+    pub(crate) fn finish_now(&mut self, bytes: &[u8]) {
+        self.finished = true;
+        self.outbox.send_now(&[&data_header(self.id, true, bytes.len())[..], bytes].concat());
+    }
+
     /// Ends the stream at once, in both directions.
     pub async fn reset(&mut self) -> Result<(), Error> {
         self.finished = true;

@@ -6,4 +6,5 @@ mod close;
 mod handover;
 mod port_forward;
 mod sessions;
+mod stopping;
 mod support;

@@ -11,8 +11,11 @@ pub(crate) type Spdy = (FrameReader<ReadHalf<Connection>>, FrameWriter<WriteHalf
 
 /// Sends the request and reads the head of the answer.
 pub(crate) async fn upgrade(server: &StreamingServer, url: &str, headers: &str) -> (Connection, Vec<String>) {
+    upgrade_on(server.dial(), url, headers).await
+}
+
+async fn upgrade_on(mut io: DuplexStream, url: &str, headers: &str) -> (Connection, Vec<String>) {
     let path = url.strip_prefix("http://runtime").unwrap();
-    let mut io = server.dial();
     let request = format!("POST {path} HTTP/1.1\r\nHost: runtime\r\nConnection: Upgrade\r\n{headers}\r\n");
     io.write_all(request.as_bytes()).await.unwrap();
     let mut io = BufReader::new(io);
@@ -45,9 +48,12 @@ pub(crate) async fn websocket(
 }
 
 pub(crate) async fn spdy(server: &StreamingServer, session: Session, protocol: &str) -> Spdy {
-    let url = server.url(session).unwrap();
+    spdy_on(server.dial(), &server.url(session).unwrap(), protocol).await
+}
+
+pub(crate) async fn spdy_on(io: DuplexStream, url: &str, protocol: &str) -> Spdy {
     let headers = format!("Upgrade: SPDY/3.1\r\nX-Stream-Protocol-Version: {protocol}\r\n");
-    let (io, head) = upgrade(server, &url, &headers).await;
+    let (io, head) = upgrade_on(io, url, &headers).await;
     assert!(head[0].starts_with("http/1.1 101"), "{head:?}");
     assert!(head.contains(&format!("x-stream-protocol-version: {protocol}")), "{head:?}");
     let (read_half, write_half) = tokio::io::split(io);
