@@ -102,6 +102,7 @@ impl Inner {
             changing: tokio::sync::Mutex::default(),
             cpu: Mutex::default(),
             disk: Mutex::default(),
+            held_pipes: Default::default(),
         });
         self.containers.write().insert(id.clone(), container);
         self.publish(&sandbox, &id, ContainerEventType::ContainerCreatedEvent);

@@ -18,6 +18,7 @@ mod copies;
 mod error;
 mod filter_cache;
 mod handlers;
+mod held_pipes;
 mod image_mounts;
 mod image_service;
 pub mod images;

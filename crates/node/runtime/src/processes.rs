@@ -14,6 +14,7 @@ use tokio::net::unix::pipe::Receiver;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{Context, Error};
+use crate::held_pipes::HeldPipes;
 use crate::runtime::{Container, Inner};
 use crate::shim::protocol::Exec;
 
@@ -29,8 +30,9 @@ pub(crate) fn output_pipe() -> Result<(Receiver, OwnedFd), Error> {
     Ok((receiver, write_end))
 }
 
-/// Reads a pipe until its end, or until the command has exited and [`DRAIN_TIMEOUT`] has passed.
-async fn collect(mut pipe: Receiver, exited: &CancellationToken) -> Vec<u8> {
+/// Reads a pipe until its end, or until the command has exited and [`DRAIN_TIMEOUT`] has passed. It then goes to
+/// `held`.
+async fn collect(mut pipe: Receiver, exited: &CancellationToken, held: &HeldPipes) -> Vec<u8> {
     let mut kept = Vec::new();
     let read = async {
         let _ = (&mut pipe).take(OUTPUT_BYTES_MAX as u64).read_to_end(&mut kept).await;
@@ -42,10 +44,13 @@ async fn collect(mut pipe: Receiver, exited: &CancellationToken) -> Vec<u8> {
         exited.cancelled().await;
         tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
-    tokio::select! {
+    let is_held = tokio::select! {
         biased;
-        () = read => {}
-        () = held_open => {}
+        () = read => false,
+        () = held_open => true,
+    };
+    if is_held {
+        held.discard(pipe);
     }
     kept
 }
@@ -99,7 +104,9 @@ impl Inner {
             exited.cancel();
             exit.map_err(|e| Error::Shim(format!("failed to exec in container: {e}")))
         };
-        let output = async { Ok(tokio::join!(collect(stdout, &exited), collect(stderr, &exited))) };
+        let held = &container.held_pipes;
+        let output =
+            async { Ok(tokio::join!(collect(stdout, &exited, held), collect(stderr, &exited, held))) };
         let (exit, (stdout, stderr)) = tokio::try_join!(exit, output)?;
         Ok(ExecSyncResponse { stdout, stderr, exit_code: exit.code })
     }

@@ -135,6 +135,7 @@ impl Inner {
             changing: tokio::sync::Mutex::default(),
             cpu: Mutex::default(),
             disk: Mutex::default(),
+            held_pipes: Default::default(),
         }))
     }
 

@@ -140,6 +140,7 @@ pub(crate) struct Container {
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) cpu: Mutex<Option<CpuSample>>,
     pub(crate) disk: Mutex<Option<crate::usage::DiskSample>>,
+    pub(crate) held_pipes: crate::held_pipes::HeldPipes,
 }
 
 impl Runtime {

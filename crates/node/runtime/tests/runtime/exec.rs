@@ -132,6 +132,21 @@ async fn execs_that_time_out_before_their_program_runs_do_not_pile_up() {
     node.until_exec(&id, "cat /proc/[0-9]*/comm | busybox grep -c isopod", "0\n").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_daemon_can_write_after_the_hook_that_started_it_has_returned() {
+    let node = Node::new().await;
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let id = node.create(&sandbox, container("main", "exec sleep 1000")).await;
+    node.start(&id).await;
+    node.exec(
+        &id,
+        "(until [ -e /tmp/go ]; do sleep 0.1; done; echo out && echo err >&2 && echo alive > /tmp/go) &",
+    )
+    .await;
+    node.exec(&id, ": > /tmp/go").await;
+    node.until_exec(&id, "cat /tmp/go", "alive\n").await;
+}
+
 /// A process may exit before the shim has read that it exists.
 #[tokio::test(flavor = "multi_thread")]
 async fn concurrent_execs_get_their_own_results() {
