@@ -189,6 +189,8 @@ pub struct Config {
     pub container_log_max_bytes: u64,
     /// Maximum number of log files per container instance.
     pub container_log_max_files: usize,
+    /// How often log sizes are checked; at least 3 s. A check costs one `stat` per running container.
+    pub container_log_monitor_interval: Duration,
     /// Maximum number of parallel image pulls.
     pub parallel_image_pulls: usize,
     /// When credentials are verified for images that are already on the node.
@@ -327,6 +329,7 @@ impl Config {
             image_gc: ImageGc::default(),
             container_log_max_bytes: 10 << 20,
             container_log_max_files: 5,
+            container_log_monitor_interval: Duration::from_secs(10),
             parallel_image_pulls: 3,
             image_credentials: CredentialVerification::default(),
             credential_providers: CredentialProviders::default(),
@@ -395,6 +398,9 @@ impl Config {
         }
         if self.container_log_max_files < 2 {
             return bad("containerLogMaxFiles must be at least 2");
+        }
+        if self.container_log_monitor_interval < Duration::from_secs(3) {
+            return bad("containerLogMonitorInterval must be at least 3s");
         }
         if self.user_namespace_ids_per_pod == 0 || !self.user_namespace_ids_per_pod.is_multiple_of(UNIT) {
             return bad("userNamespaces.idsPerPod must be a multiple of 65536, and not zero");

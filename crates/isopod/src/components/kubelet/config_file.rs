@@ -245,6 +245,7 @@ mod tests {
         for (fields, want) in [
             ("kubeReserved: {cpu: x}", ": line 3: kubeReserved: "),
             ("containerLogMaxFiles: 1", ": line 3: containerLogMaxFiles must be at least 2"),
+            ("containerLogMonitorInterval: 2s", ": line 3: containerLogMonitorInterval must be at least 3s"),
             ("memoryThrottlingFactor: 1.5", ": line 3: memoryThrottlingFactor must be greater than 0"),
             ("staticPodURL: ftp://a", ": line 3: staticPodURL must be an http:// or https:// URL"),
             ("runOnce: true", ": line 3: runOnce: \"true\" is not supported"),

@@ -70,6 +70,9 @@ pub(crate) struct Tuning {
     /// Size at which a container log is rotated [default: 10Mi]
     #[arg(long, value_parser = bytes, value_name = "SIZE", help_heading = "Container runtime")]
     container_log_max_size: Option<u64>,
+    /// Interval at which the sizes of container logs are checked, at least 3s [default: 10s]
+    #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Container runtime")]
+    container_log_monitor_interval: Option<Duration>,
     /// How long a pressure condition is still reported after the pressure ends [default: 5m]
     #[arg(long, value_parser = isopod_api::duration::parse, value_name = "DURATION", help_heading = "Eviction")]
     eviction_pressure_transition_period: Option<Duration>,
@@ -156,6 +159,7 @@ impl Tuning {
         }
         set(&mut config.container_log_max_files, &self.container_log_max_files);
         set(&mut config.container_log_max_bytes, &self.container_log_max_size);
+        set(&mut config.container_log_monitor_interval, &self.container_log_monitor_interval);
         set(&mut config.eviction.pressure_transition, &self.eviction_pressure_transition_period);
         set(&mut config.image_gc.high_percent, &self.image_gc_high_threshold);
         set(&mut config.image_gc.low_percent, &self.image_gc_low_threshold);

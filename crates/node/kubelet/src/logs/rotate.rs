@@ -4,7 +4,6 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use isopod_client::Clock;
 use isopod_cri::{RuntimeService, v1};
@@ -16,9 +15,6 @@ use crate::container_config::log_path;
 use crate::pods::Pods;
 use crate::sandbox_config::log_directory;
 
-/// How often log sizes are checked, as upstream. A check costs one `stat` per running container.
-const INTERVAL: Duration = Duration::from_secs(10);
-
 /// The dependencies of log rotation.
 pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
@@ -29,7 +25,7 @@ pub(crate) struct Context {
 
 /// Rotates logs until shutdown.
 pub(crate) async fn run(cx: Arc<Context>) {
-    let mut timer = tokio::time::interval(INTERVAL);
+    let mut timer = tokio::time::interval(cx.config.container_log_monitor_interval);
     timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         timer.tick().await;

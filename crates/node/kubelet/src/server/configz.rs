@@ -41,6 +41,7 @@ pub(super) fn configz(c: &Config, cgroups: &Cgroups) -> Response<Body> {
         "singleProcessOOMKill": c.single_process_oom_kill.unwrap_or(!cgroups.is_v2()),
         "containerLogMaxSize": reserve::text("memory", i64::try_from(c.container_log_max_bytes).unwrap_or(i64::MAX)),
         "containerLogMaxFiles": c.container_log_max_files,
+        "containerLogMonitorInterval": time(c.container_log_monitor_interval),
         "imageGCHighThresholdPercent": c.image_gc.high_percent,
         "imageGCLowThresholdPercent": c.image_gc.low_percent,
         "maxParallelImagePulls": c.parallel_image_pulls,

@@ -145,6 +145,7 @@ async fn configz_is_a_kubelet_configuration_with_the_settings_in_effect() {
         ("/topologyManagerPolicy", json!("single-numa-node")),
         ("/authentication/x509/clientCAFile", json!("/ca.crt")),
         ("/containerLogMaxSize", json!("10Mi")),
+        ("/containerLogMonitorInterval", json!("10s")),
         ("/imageMinimumGCAge", json!("2m0s")),
         ("/cgroupsPerQOS", json!(true)),
     ] {
