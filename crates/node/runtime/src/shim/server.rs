@@ -224,6 +224,7 @@ impl Shim {
         let closed: Vec<u64> = self.conns.iter().filter(|(_, c)| c.is_closed()).map(|(id, _)| *id).collect();
         for id in closed {
             let Some(conn) = self.conns.remove(&id) else { continue };
+            self.kill_abandoned_execs();
             if let Some(pid) = conn.kill_on_close
                 && self.execs.contains_key(&pid)
             {
@@ -415,7 +416,11 @@ impl Shim {
         let child = job.pid.as_raw();
         match report {
             Report::Terminal => return job.terminal = fds.pop(),
-            Report::Forked { pid } => return job.forked = Some(Pid::from_raw(pid)),
+            Report::Forked { pid } => {
+                job.forked = Some(Pid::from_raw(pid));
+                // Its connection may have closed already.
+                return self.kill_abandoned_execs();
+            }
             Report::Plan => {
                 let job = self.jobs.swap_remove(i);
                 self.planned(job, fds.pop());

@@ -2,6 +2,7 @@
 #![allow(unsafe_code, reason = "leases have no safe wrapper")]
 
 use std::os::fd::AsRawFd;
+use std::time::Duration;
 
 use crate::support::{Node, container};
 use isopod_cri::RuntimeService;
@@ -129,7 +130,18 @@ async fn execs_that_time_out_before_their_program_runs_do_not_pile_up() {
     }
     let error = try_exec(&node, &id, &["/program"], 1).await.unwrap_err();
     assert!(error.contains("timed out"), "{error}");
-    node.until_exec(&id, "cat /proc/[0-9]*/comm | busybox grep -c isopod", "0\n").await;
+    // From outside, since the kill must not need another exec.
+    let processes = || {
+        let entries = std::fs::read_dir("/proc").unwrap().flatten();
+        let cgroups = entries.flat_map(|entry| std::fs::read_to_string(entry.path().join("cgroup")));
+        cgroups.filter(|cgroup| cgroup.contains(&id)).count()
+    };
+    let only_init = async {
+        while processes() != 1 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), only_init).await.expect("the exec is killed");
 }
 
 #[tokio::test(flavor = "multi_thread")]

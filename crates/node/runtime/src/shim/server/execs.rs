@@ -13,7 +13,6 @@ use crate::shim::protocol::Exec;
 
 impl Shim {
     pub(super) fn exec(&mut self, conn: u64, request: Exec, fds: Vec<OwnedFd>) {
-        self.kill_abandoned_execs();
         let Some(container) = self.containers.get(&request.id).filter(|c| c.state.exit.is_none()) else {
             return self.fail(conn, format!("container {} is not running", request.id));
         };
@@ -40,7 +39,7 @@ impl Shim {
 
     /// Kills the processes whose callers have timed out before `execve` returned. On a volume that does not answer,
     /// each probe would otherwise leave one.
-    fn kill_abandoned_execs(&self) {
+    pub(super) fn kill_abandoned_execs(&self) {
         for job in self.jobs.iter().filter(|job| !self.conns.contains_key(&job.conn)) {
             // Never the intermediate process, which may have a sibling that it has yet to report.
             if let (JobKind::Exec { request }, Some(pid)) = (&job.work, job.forked)
