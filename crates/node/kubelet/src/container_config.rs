@@ -25,7 +25,7 @@ use crate::node::placement::Placement;
 use crate::pods::Pods;
 use crate::userns::UserRanges;
 use crate::volumes::subpath::{self, SubPathMount};
-use crate::volumes::{self, MountedVolumes, host_path, nested, recursive_read_only};
+use crate::volumes::{self, MountedVolumes, PayloadHold, host_path, nested, recursive_read_only};
 use crate::{blocking, environment, labels, security, userns};
 
 /// The dependencies of a container's configuration.
@@ -94,6 +94,19 @@ pub(crate) fn message_file(config: &Config, uid: &str, container: &str, attempt:
 /// The log of a container instance, relative to the pod's log directory.
 pub(crate) fn log_path(container: &str, attempt: u32) -> String {
     format!("{container}/{attempt}.log")
+}
+
+/// Keeps the files that [`make`] binds as sub-paths from being removed by an update. The holds must last until the
+/// container has started.
+pub(crate) fn hold_sub_paths(r: &Request<'_>) -> Vec<PayloadHold> {
+    let mut holds = Vec::new();
+    for m in r.container.volume_mounts() {
+        let whole = m.sub_path().is_empty() && m.sub_path_expr().is_empty();
+        if !whole && is_read_only_kind(r.pod, m.name()) {
+            holds.extend(r.volumes.paths.get(m.name()).map(|volume| PayloadHold::new(volume)));
+        }
+    }
+    holds
 }
 
 /// Builds the CRI configuration of a container.

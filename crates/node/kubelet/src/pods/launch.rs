@@ -138,6 +138,7 @@ async fn start(kubelet: &Kubelet, pod: &Pod, l: &Launch) -> Result<String, Launc
         volumes: &l.volumes,
         target_id,
     };
+    let _holds = container_config::hold_sub_paths(&request);
     let mut config = container_config::make(&kubelet.containers, &request).await?;
     devices::add_to(&kubelet.devices, pod, c, &mut config).await?;
     let sandbox_config = sandbox_config::make(&kubelet.sandboxes, pod, l.sandbox_attempt)?;

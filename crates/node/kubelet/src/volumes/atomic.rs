@@ -19,8 +19,8 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::mounts;
+use super::payload_hold::{DATA, PayloadHold};
 
-const DATA: &str = "..data";
 const DATA_TMP: &str = "..data_tmp";
 
 /// Held while visible entries are changed: an update and the start of a container may do so at the same time.
@@ -53,8 +53,9 @@ pub(crate) fn write(dir: &Path, payload: &Payload, gid: Option<u32>, now: Timest
         cleaned.insert(path, file);
     }
     let payload = &cleaned;
-    let current = fs::read_link(dir.join(DATA)).ok();
-    if let Some(target) = &current
+    // Its end removes the previous payload, unless a container is starting with that.
+    let _hold = PayloadHold::new(dir);
+    if let Ok(target) = fs::read_link(dir.join(DATA))
         && same(&dir.join(target), payload)?
     {
         // A crash may have come between the payload and its symlinks.
@@ -67,17 +68,8 @@ pub(crate) fn write(dir: &Path, payload: &Payload, gid: Option<u32>, now: Timest
     let _ = fs::remove_file(&tmp);
     symlink(&name, &tmp)?;
     fs::rename(&tmp, dir.join(DATA))?;
-    {
-        let _visible = VISIBLE.lock();
-        link(dir, Path::new(""))?;
-    }
-    if let Some(old) = current {
-        let old = dir.join(old);
-        if old != fresh {
-            isopod_dir_tree::remove(&old)?;
-        }
-    }
-    Ok(true)
+    let _visible = VISIBLE.lock();
+    link(dir, Path::new("")).map(|()| true)
 }
 
 /// The path without `.` components and redundant slashes.

@@ -22,6 +22,7 @@ mod nfs;
 pub(crate) mod operations;
 pub(crate) mod ownership;
 mod payload;
+mod payload_hold;
 pub(crate) mod recursive_read_only;
 mod retry;
 pub(crate) mod stats;
@@ -58,6 +59,7 @@ pub(crate) use error::{Error, SetupError};
 pub(crate) use local_mount::LocalLocks;
 pub(crate) use mounted::{ClaimVolume, MountedVolumes};
 use operations::Plugin;
+pub(crate) use payload_hold::PayloadHold;
 
 /// The dependencies of volume setup and teardown.
 pub(crate) struct Context {

@@ -131,6 +131,7 @@ fn linked(volume: &Path, sub_path: &str) -> io::Result<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::volumes::{PayloadHold, atomic};
     use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 
     #[test]
@@ -175,6 +176,35 @@ mod tests {
             }
             fs::remove_dir_all(&volume).unwrap();
         }
+    }
+
+    /// Needs root, as the kubelet does.
+    #[test]
+    fn a_container_starts_and_restarts_while_its_config_map_changes() {
+        let tmp = tempfile::tempdir().unwrap();
+        let [volume, target, container] = ["vol", "target", "container"].map(|name| tmp.path().join(name));
+        fs::create_dir(&volume).unwrap();
+        fs::write(&container, "").unwrap();
+        let update = |text: &str| {
+            let file = atomic::File { data: text.as_bytes().to_vec(), mode: 0o644, uid: None };
+            let payload = atomic::Payload::from([("key".to_owned(), file)]);
+            atomic::write(&volume, &payload, None, jiff::Timestamp::UNIX_EPOCH).unwrap();
+        };
+        update("1");
+        let found = ["2", "3"].map(|next| {
+            let _hold = PayloadHold::new(&volume);
+            bind(&volume, "..data/key", &target).unwrap();
+            update(next);
+            // As the runtime does.
+            let bound = mounts::bind(&target, &container).map_err(|e| e.to_string());
+            let content = bound.map(|()| fs::read_to_string(&container).unwrap());
+            mounts::unmount_below(&container).unwrap();
+            content
+        });
+        mounts::unmount_below(&target).unwrap();
+        assert_eq!(found, [Ok("1".to_owned()), Ok("2".to_owned())]);
+        // One payload directory, `..data`, and the key.
+        assert_eq!(fs::read_dir(&volume).unwrap().count(), 3);
     }
 
     /// Needs root, as the kubelet does.
