@@ -46,6 +46,12 @@ impl Table {
         mac(self.0.get(&(link, ip))?)
     }
 
+    /// The addresses that have a permanent entry on a link.
+    pub(crate) fn permanent(&self, link: u32) -> Vec<IpAddr> {
+        let entries = self.0.iter().filter(|(_, entry)| entry.header.state == NeighbourState::Permanent);
+        entries.filter(|((index, _), _)| *index == link).map(|((_, ip), _)| *ip).collect()
+    }
+
     /// As [`mac`](Self::mac), and makes the kernel resolve or confirm the address as it would for a packet of its own.
     pub(crate) async fn resolve(&self, handle: &Handle, link: u32, ip: IpAddr) -> Option<[u8; 6]> {
         let state = self.0.get(&(link, ip)).map(|entry| entry.header.state);

@@ -2,9 +2,12 @@
 
 use crate::addresses::{Addresses, Lease, gateway};
 use crate::loopback::LoopbackPorts;
+use crate::requests::Request;
 use crate::ruleless::UserspaceFallback;
 use crate::veths::VethQueue;
-use crate::{BRIDGE, Error, TABLE, host_ports, links, optional_file, rules, sources, sysctl, udp};
+use crate::{
+    BRIDGE, Error, TABLE, host_ports, links, neighbours, optional_file, rules, sources, sysctl, udp,
+};
 use futures::future::BoxFuture;
 use ipnet::IpNet;
 use isopod_backoff::Backoff;
@@ -248,10 +251,12 @@ impl Network {
         !self.addresses().of(sandbox_id).is_empty()
     }
 
-    /// Releases the leases, links and host ports of sandboxes that no longer exist. Call once after startup, before
-    /// creating sandboxes, with the IDs of the ready ones.
+    /// Releases the leases, links, neighbour entries and host ports of sandboxes that no longer exist. Call once after
+    /// startup, before creating sandboxes, with the IDs of the ready ones.
     pub fn reconcile<'a>(&'a self, live: &'a BTreeSet<String>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
+            // `keep_host` may be restoring the neighbour entries of the leases that end here.
+            let _no_restore = self.attaching.write().await;
             let (dead, had_udp) = {
                 let addresses = self.addresses();
                 let gone = addresses.leases().values().filter(|lease| !live.contains(&lease.sandbox_id));
@@ -271,12 +276,27 @@ impl Network {
                     links::remove(&self.handle, &name).await?;
                 }
             }
+            if let Err(error) = self.remove_unleased_neighbours().await {
+                tracing::warn!(error = error.report(), "failed to remove neighbour entries of removed pods");
+            }
             self.write_rules().await?;
             if had_udp {
                 self.end_stale_udp().await;
             }
             Ok(())
         })
+    }
+
+    /// The entries belong to the bridge, so they outlast a pod's link.
+    async fn remove_unleased_neighbours(&self) -> Result<(), Error> {
+        let Some(bridge) = links::find(&self.handle, BRIDGE).await? else { return Ok(()) };
+        let bridge = bridge.header.index;
+        let mut unleased = neighbours::Table::read(&self.handle).await?.permanent(bridge);
+        unleased.retain(|ip| !self.addresses().leases().contains_key(ip));
+        for ip in unleased {
+            Request::remove_neighbour(bridge, ip).send(&self.handle).await?;
+        }
+        Ok(())
     }
 
     pub(crate) fn addresses(&self) -> MutexGuard<'_, Addresses> {

@@ -278,6 +278,28 @@ fn restart_adopts_existing_pods_and_purge_leaves_nothing() {
 }
 
 #[test]
+fn restart_removes_the_neighbour_entries_that_have_no_pod() {
+    on_a_node(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let (a, b, outside) = (Netns::new(), Netns::new(), Netns::new());
+        Netns::current().join("up0", "192.0.2.1/24", &outside, "eth0", "192.0.2.9/24");
+        {
+            let network = started(dir.path()).await;
+            network.attach(request(&a, "a")).await.unwrap();
+            network.attach(request(&b, "b")).await.unwrap();
+        }
+        // One whose lease is gone, and one of the administrator's.
+        run("ip neighbour add 10.42.0.9 lladdr 0a:58:0a:2a:00:09 dev isopod0 nud permanent");
+        run("ip neighbour add 192.0.2.7 lladdr 02:00:00:00:00:07 dev up0 nud permanent");
+        let network = started(dir.path()).await;
+        network.reconcile(&BTreeSet::from(["a".to_owned()])).await.unwrap();
+        let entries = run("ip neighbour show nud permanent");
+        let left: BTreeSet<&str> = entries.lines().filter_map(|line| line.split(' ').next()).collect();
+        assert_eq!(left, BTreeSet::from(["10.42.0.2", "fd42::2", "192.0.2.7"]));
+    });
+}
+
+#[test]
 fn loopback_is_not_reachable_from_outside() {
     on_a_node(|| async {
         let dir = tempfile::tempdir().unwrap();
