@@ -84,11 +84,17 @@ impl Cache {
         Some(message)
     }
 
-    /// Writes what [`Cache::get`] would return as a response. Returns its code, and whether it has answers.
-    pub(crate) fn write(&self, query: &AddressQuery<'_>, out: &mut Vec<u8>) -> Option<(ResponseCode, bool)> {
+    /// Writes what [`Cache::get`] would return as a response, rotated by `turn`. Returns its code, and whether it has
+    /// answers.
+    pub(crate) fn write(
+        &self,
+        query: &AddressQuery<'_>,
+        turn: usize,
+        out: &mut Vec<u8>,
+    ) -> Option<(ResponseCode, bool)> {
         let (now, entries) = (Instant::now(), self.0.lock());
         let entry = entries.unexpired(query.key, now)?;
-        query.write_cached(entry.encoded.as_ref()?, entry.age(now), out)?;
+        query.write_cached(entry.encoded.as_ref()?, entry.age(now), turn, out)?;
         Some((entry.message.metadata.response_code, !entry.message.answers.is_empty()))
     }
 

@@ -75,7 +75,7 @@ fn upstream_answer(request: &[u8], limit: usize) -> Option<Vec<u8>> {
             &mut answer
         }
     };
-    crate::resolve::encode(answer, limit)
+    crate::encode::encode(&answer, limit)
 }
 
 struct Server {
@@ -89,6 +89,7 @@ impl Server {
     async fn start() -> Self {
         let mut config = Config::new("node-1", vec![[127, 0, 0, 1].into()]);
         config.port = 0;
+        config.cluster_cidrs = vec!["10.42.0.0/15".parse().unwrap(), "fd42::/48".parse().unwrap()];
         let zone = Arc::new(Zone::new(config.zone_settings()));
         let put = |name: &str, kind: Kind| {
             zone.set_service("ns", name, Some(Service { namespace: "ns".into(), name: name.into(), kind }));
@@ -143,10 +144,8 @@ impl Server {
         let mut found = self.answers(question, "NOERROR").await;
         let (address, age_max) = (found.pop().unwrap_or_default(), since.elapsed().as_secs());
         let mut ttls = 30_u64.saturating_sub(age_max)..=30;
-        assert!(
-            ttls.any(|ttl| address == format!("example.org. {ttl} IN A 192.0.2.1")),
-            "{question}: {address}"
-        );
+        let owner = if aliases.is_empty() { question } else { "example.org" };
+        assert!(ttls.any(|ttl| address == format!("{owner}. {ttl} IN A 192.0.2.1")), "{question}: {address}");
         assert_eq!(found, aliases, "{question}");
     }
 }
@@ -180,6 +179,19 @@ async fn cluster_names_are_answered_and_others_forwarded_and_cached() {
     let before = server.query_count.load(Ordering::SeqCst);
     server.check_cached("EXAMPLE.org", &[], since).await;
     assert_eq!(server.query_count.load(Ordering::SeqCst), before);
+    server.stop.cancel();
+}
+
+#[tokio::test]
+async fn a_negative_reverse_answer_has_the_soa_of_the_reverse_zone() {
+    let server = Server::start().await;
+    for (question, zone) in
+        [("10.43.9.9", "in-addr.arpa."), ("10.43.0.80 -t TXT", "in-addr.arpa."), ("fd42::9", "ip6.arpa.")]
+    {
+        let text = server.dig(&format!("+noall +authority -x {question}")).await;
+        let words: Vec<&str> = text.split_whitespace().take(4).collect();
+        assert_eq!(words, [zone, "5", "IN", "SOA"], "{question}");
+    }
     server.stop.cancel();
 }
 

@@ -112,8 +112,13 @@ impl Forwarder {
     }
 
     /// Writes a response from the cache, and returns its code. A miss is counted by the general path, which follows.
-    pub(crate) fn write_cached(&self, query: &AddressQuery<'_>, out: &mut Vec<u8>) -> Option<ResponseCode> {
-        let (code, has_answers) = self.current_cache().write(query, out)?;
+    pub(crate) fn write_cached(
+        &self,
+        query: &AddressQuery<'_>,
+        turn: usize,
+        out: &mut Vec<u8>,
+    ) -> Option<ResponseCode> {
+        let (code, has_answers) = self.current_cache().write(query, turn, out)?;
         metrics::cache_hit(has_answers);
         Some(code)
     }

@@ -5,10 +5,11 @@
 
 use crate::cache::Dnssec;
 use crate::config::Config;
+use crate::encode::encode;
 use crate::forward::{self, Forwarder};
 use crate::resolv_conf::ResolvConf;
 use crate::resolve::fast::FastPath;
-use crate::resolve::{Resolver, Step, encode};
+use crate::resolve::{Resolver, Step};
 use crate::rules::{RuleSettings, Rules};
 use crate::server;
 use crate::zone::{Endpoint, Kind, Port, Service, Zone};
@@ -107,7 +108,7 @@ fn check_response(request: &[u8], response: &[u8]) -> Message {
 /// Encodes an answer for UDP, and returns it as the client decodes it.
 fn over_udp(request: &[u8], answer: Message, limit: usize) -> Message {
     let (code, records) = (answer.metadata.response_code, answer.answers.len());
-    let encoded = encode(answer, limit).expect("the answer can be encoded");
+    let encoded = encode(&answer, limit).expect("the answer can be encoded");
     let response = check_response(request, &encoded);
     assert!(encoded.len() <= if response.edns.is_some() { 1232 } else { 512 }, "{} bytes", encoded.len());
     assert!(response.answers.len() == records || response.metadata.truncation, "records are missing");
@@ -288,7 +289,7 @@ mod tests {
             .add_queries((0..100).map(|n| Query::query(name(&format!("{n}.example.org.")), RecordType::A)));
         let (Step::Done(answer), limit) = RESOLVER.begin(&bytes(&request)) else { panic!("no answer") };
         assert_eq!(answer.metadata.response_code, ResponseCode::FormErr);
-        assert_eq!(encode(answer, limit).unwrap().len(), 12);
+        assert_eq!(encode(&answer, limit).unwrap().len(), 12);
     }
 
     #[test]

@@ -18,6 +18,7 @@ mod config;
 mod config_map;
 mod convert;
 mod datagrams;
+mod encode;
 mod forward;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;

@@ -2,9 +2,10 @@
 
 use crate::config::Config;
 use crate::datagrams::{Batch, Socket};
+use crate::encode::encode;
 use crate::metrics::{Exchange, TCP, UDP};
 use crate::resolve::fast::FastPath;
-use crate::resolve::{Resolver, Step, encode};
+use crate::resolve::{Resolver, Step};
 use crate::{Clients, Error};
 use isopod_connections::handover::{InFlight, Owner, Registration, Stage};
 use isopod_connections::limits::ConnectionLimit;
@@ -155,7 +156,7 @@ fn resolve_udp(
     exchange: Exchange,
 ) -> Option<Vec<u8>> {
     let (step, limit) = resolver.begin(request);
-    let finish = move |answer| exchange.finish(answer, |answer| encode(answer, limit));
+    let finish = move |answer| exchange.finish(answer, |answer| encode(&answer, limit));
     match step {
         Step::Ignore => None,
         Step::Done(answer) => finish(answer),
@@ -218,7 +219,7 @@ pub(crate) async fn serve_connection(
             Step::Done(answer) => answer,
             Step::Forward(pending) => resolver.finish(pending, client.ip(), true).await,
         };
-        let Some(bytes) = exchange.finish(answer, |answer| encode(answer, STREAM_BYTES_MAX)) else {
+        let Some(bytes) = exchange.finish(answer, |answer| encode(&answer, STREAM_BYTES_MAX)) else {
             return Ok(());
         };
         let length = u16::try_from(bytes.len()).map_err(std::io::Error::other)?;

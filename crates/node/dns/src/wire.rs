@@ -1,20 +1,19 @@
 //! The wire format of the usual address query and its response, for the [fast path](crate::resolve::fast). Pure.
 //!
-//! A response has the bytes that hickory's encoder writes for it, name compression included.
+//! A response has the bytes that [`encode`] writes for it, name compression included.
 
 use crate::cache::{CacheKey, Dnssec};
+use crate::encode::{HEADER_BYTES, POINTER, encode};
 use crate::forward::UDP_PAYLOAD_BYTES;
-use crate::resolve::PAYLOAD_BYTES_MIN;
+use crate::resolve::{PAYLOAD_BYTES_MIN, is_same_address_set};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::RecordType;
 use std::net::IpAddr;
+use std::ops::Range;
 
-const HEADER_BYTES: usize = 12;
 const NAME_BYTES_MAX: usize = 255;
-/// hickory compresses only against the first 64 labels of a message.
-const LABELS_MAX: usize = 32;
-/// The two high bits that mark a compression pointer.
-const POINTER: u16 = 0xc000;
+/// A record's TTL and the length of its data, which follows them.
+const TTL_AND_LENGTH_BYTES: usize = 6;
 
 /// Bits of the header's third byte.
 const RESPONSE: u8 = 0x80;
@@ -108,11 +107,26 @@ impl<'a> AddressQuery<'a> {
         self.end(out)
     }
 
-    /// Writes a response that has been in the cache for `age` seconds. `None` if it is too long.
-    pub(crate) fn write_cached(&self, cached: &EncodedRecords, age: u32, out: &mut Vec<u8>) -> Option<()> {
+    /// Writes a response that has been in the cache for `age` seconds, rotated by `turn`. `None` if it is too long.
+    pub(crate) fn write_cached(
+        &self,
+        cached: &EncodedRecords,
+        age: u32,
+        turn: usize,
+        out: &mut Vec<u8>,
+    ) -> Option<()> {
         self.begin(0, cached.more_flags, cached.counts, out);
         let start = out.len();
         out.extend_from_slice(&cached.bytes);
+        // The owner names stay in place, since later ones may point to the first.
+        for set in &cached.address_sets {
+            let ttls = &cached.ttls[set.clone()];
+            for (to, from) in ttls.iter().zip(ttls.iter().cycle().skip(turn % ttls.len())) {
+                let record = &cached.bytes[usize::from(*from)..];
+                let length = TTL_AND_LENGTH_BYTES + usize::from(record[TTL_AND_LENGTH_BYTES - 1]);
+                out[start + usize::from(*to)..][..length].copy_from_slice(&record[..length]);
+            }
+        }
         for at in &cached.ttls {
             let ttl = out[start + usize::from(*at)..].first_chunk_mut()?;
             *ttl = u32::from_be_bytes(*ttl).saturating_sub(age).to_be_bytes();
@@ -151,12 +165,15 @@ pub(crate) struct EncodedRecords {
     bytes: Box<[u8]>,
     /// The offset of each record's TTL.
     ttls: Box<[u16]>,
+    /// The records of each set of several addresses among the answers.
+    address_sets: Box<[Range<usize>]>,
 }
 
 impl EncodedRecords {
     /// Of a response with one question and no EDNS. `None` if it is too long for UDP.
     pub(crate) fn new(response: &Message) -> Option<Self> {
-        let message = response.to_vec().ok().filter(|bytes| bytes.len() <= usize::from(UDP_PAYLOAD_BYTES))?;
+        let message =
+            encode(response, usize::MAX).filter(|bytes| bytes.len() <= usize::from(UDP_PAYLOAD_BYTES))?;
         let number = |at: usize| Some(u16::from_be_bytes(*message.get(at..)?.first_chunk()?));
         let counts = [number(6)?, number(8)?, number(10)?];
         // A question has a type and a class. A record also has a TTL, and the length of its data.
@@ -165,25 +182,38 @@ impl EncodedRecords {
         while at < message.len() {
             let ttl = name_end(&message, at)? + 4;
             ttls.push(u16::try_from(ttl - start).ok()?);
-            at = ttl + 6 + usize::from(number(ttl + 4)?);
+            at = ttl + TTL_AND_LENGTH_BYTES + usize::from(number(ttl + 4)?);
+        }
+        let (mut first, mut sets) = (0, Vec::new());
+        for set in response.answers.chunk_by(is_same_address_set) {
+            if set.len() > 1 {
+                sets.push(first..first + set.len());
+            }
+            first += set.len();
         }
         let more_flags = message[3] & AUTHENTIC_DATA | response.metadata.response_code.low();
-        Some(Self { more_flags, counts, bytes: message[start..].into(), ttls: ttls.into() })
+        Some(Self {
+            more_flags,
+            counts,
+            bytes: message[start..].into(),
+            ttls: ttls.into(),
+            address_sets: sets.into(),
+        })
     }
 
     /// The memory that it takes.
     pub(crate) fn size(&self) -> usize {
-        self.bytes.len() + size_of_val(&*self.ttls)
+        self.bytes.len() + size_of_val(&*self.ttls) + size_of_val(&*self.address_sets)
     }
 }
 
 /// Reads an uncompressed name whose text needs no escapes and has no upper case, and returns what follows it.
 fn read_name<'a>(mut bytes: &'a [u8], text: &mut String) -> Option<&'a [u8]> {
     text.clear();
-    for _ in 0..=LABELS_MAX {
+    while text.len() < NAME_BYTES_MAX {
         let (&length, rest) = bytes.split_first()?;
         if length == 0 {
-            return (1..NAME_BYTES_MAX).contains(&text.len()).then_some(rest);
+            return (!text.is_empty()).then_some(rest);
         }
         let (label, rest) = rest.split_at_checked(length.into()).filter(|_| length < 64)?;
         if !label.iter().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_')) {

@@ -6,9 +6,9 @@ use crate::cache::Dnssec;
 use crate::forward::{Forwarder, UDP_PAYLOAD_BYTES};
 use crate::metrics::FORWARD_FAILURES;
 use crate::rules::Rules;
-use crate::zone::{Lookup, Zone};
+use crate::zone::{Lookup, Zone, rotate};
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, ResponseCode};
-use hickory_proto::rr::{DNSClass, Name, Record, RecordType};
+use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use parking_lot::RwLock;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub(crate) struct Resolver {
     zone: Arc<Zone>,
     forwarder: Forwarder,
     rules: RwLock<Arc<Rules>>,
-    /// Counts lookups in the zone, for [`turn`].
+    /// Counts lookups, for [`turn`].
     lookups: AtomicU64,
 }
 
@@ -48,11 +48,14 @@ pub(crate) struct PendingQuery {
     aliases: usize,
     /// A query is rewritten at most once, since the target of a wildcard may match that wildcard.
     rewritten: bool,
+    /// How far the addresses of `next` are rotated.
+    turn: usize,
 }
 
 impl PendingQuery {
     /// The answer, given the upstream response.
-    pub(crate) fn complete(self, upstream: Message) -> Message {
+    pub(crate) fn complete(self, mut upstream: Message) -> Message {
+        rotate_addresses(&mut upstream.answers, self.turn);
         merge(self.answer, upstream)
     }
 }
@@ -122,15 +125,20 @@ impl Resolver {
             },
             aliases: 0,
             rewritten: false,
+            turn: 0,
         };
         self.advance(pending)
     }
 
     /// Looks up the next name in the hosts, the rewrites and the zone, in this order.
     fn lookup(&self, pending: &mut PendingQuery) -> Lookup {
+        pending.turn = turn(self.lookups.fetch_add(1, Ordering::Relaxed));
         let (rules, name, wanted) = (self.rules.read(), &pending.next, pending.wanted);
-        if let Some(records) = rules.host(name, wanted) {
-            return records;
+        if let Some(mut host) = rules.host(name, wanted) {
+            if let Lookup::Records(answers, _) = &mut host {
+                rotate_addresses(answers, pending.turn);
+            }
+            return host;
         }
         if !pending.rewritten
             && let Some(alias) = rules.rewrite(name)
@@ -138,7 +146,7 @@ impl Resolver {
             pending.rewritten = true;
             return alias;
         }
-        match self.zone.lookup(name, wanted, turn(self.lookups.fetch_add(1, Ordering::Relaxed))) {
+        match self.zone.lookup(name, wanted, pending.turn) {
             // After the zone, so that a further name for a cluster IP does not replace its PTR record.
             Lookup::NotOurs => rules.reverse(name, wanted).unwrap_or(Lookup::NotOurs),
             ours => ours,
@@ -155,12 +163,12 @@ impl Resolver {
                 Lookup::NoName => {
                     answer.metadata.authoritative = true;
                     answer.metadata.response_code = ResponseCode::NXDomain;
-                    answer.add_authority(self.zone.soa());
+                    answer.add_authority(self.zone.soa_above(next));
                     return Step::Done(pending.answer);
                 }
                 Lookup::NoData => {
                     answer.metadata.authoritative = true;
-                    answer.add_authority(self.zone.soa());
+                    answer.add_authority(self.zone.soa_above(next));
                     return Step::Done(pending.answer);
                 }
                 Lookup::Records(answers, additionals) => {
@@ -220,6 +228,18 @@ fn turn(lookups: u64) -> usize {
     (bits ^ (bits >> 31)) as usize
 }
 
+/// Rotates each set of A or AAAA records in its place, so that aliases stay before their targets.
+fn rotate_addresses(answers: &mut [Record], turn: usize) {
+    answers.chunk_by_mut(is_same_address_set).for_each(|set| rotate(set, turn));
+}
+
+/// Whether two records are addresses whose bytes can differ only in the TTL and the data.
+pub(crate) fn is_same_address_set(one: &Record, other: &Record) -> bool {
+    matches!((&one.data, &other.data), (RData::A(_), RData::A(_)) | (RData::AAAA(_), RData::AAAA(_)))
+        && one.dns_class == other.dns_class
+        && one.name.eq_case(&other.name)
+}
+
 fn is_transfer(query: &Query) -> bool {
     matches!(query.query_type, RecordType::AXFR | RecordType::IXFR)
 }
@@ -254,30 +274,4 @@ pub(crate) fn merge(mut answer: Message, upstream: Message) -> Message {
     answer.add_authorities(upstream.authorities);
     answer.add_additionals(upstream.additionals);
     answer
-}
-
-/// Encodes a response in at most `limit` bytes. Drops additional records first; if it is still too long, truncates it
-/// and sets TC, so that the client retries over TCP.
-pub(crate) fn encode(mut answer: Message, limit: usize) -> Option<Vec<u8>> {
-    let bytes = answer.to_vec().ok()?;
-    if bytes.len() <= limit {
-        return Some(bytes);
-    }
-    answer.additionals.clear();
-    let bytes = answer.to_vec().ok()?;
-    if bytes.len() <= limit {
-        return Some(bytes);
-    }
-    answer.metadata.truncation = true;
-    answer.authorities.clear();
-    // Records have similar sizes: estimate how many fit, then drop one at a time.
-    let keep = answer.answers.len() * limit / bytes.len().max(1);
-    answer.answers.truncate(keep);
-    loop {
-        let bytes = answer.to_vec().ok()?;
-        if bytes.len() <= limit || answer.answers.is_empty() {
-            return Some(bytes);
-        }
-        let _: Option<Record> = answer.answers.pop();
-    }
 }

@@ -314,7 +314,7 @@ fn ports(kind: &Kind) -> impl Iterator<Item = &Port> {
     own.iter().chain(endpoints.iter().flat_map(|e| e.ports.iter()))
 }
 
-pub(super) fn rotate<T>(list: &mut [T], turn: usize) {
+pub(crate) fn rotate<T>(list: &mut [T], turn: usize) {
     if !list.is_empty() {
         list.rotate_left(turn % list.len());
     }

@@ -6,6 +6,7 @@ mod index;
 
 pub(crate) use addresses::AddressLookup;
 pub use answer::Lookup;
+pub(crate) use answer::rotate;
 pub use index::{Endpoint, Kind, Port, Service};
 
 use crate::wire::SOA_TIMES;
@@ -92,6 +93,15 @@ impl Zone {
         let soa =
             SOA::new(under("ns.dns"), under("hostmaster"), serial, refresh, retry, expiry, self.settings.ttl);
         Record::from_rdata(self.domain.clone(), self.settings.ttl, RData::SOA(soa))
+    }
+
+    /// The SOA record for a negative response about `name`. Resolvers discard that of a zone that does not contain it.
+    pub(crate) fn soa_above(&self, name: &Name) -> Record {
+        let (mut soa, top) = (self.soa(), name.trim_to(2));
+        if matches!(top.to_ascii().to_ascii_lowercase().as_str(), "in-addr.arpa." | "ip6.arpa.") {
+            soa.name = top;
+        }
+        soa
     }
 }
 

@@ -43,7 +43,7 @@ impl FastPath {
         }
         let rotation = turn(lookups.load(Ordering::Relaxed));
         let code = match zone.addresses(name, *wanted, rotation, &mut self.ips)? {
-            AddressLookup::NotOurs => forwarder.write_cached(&query, out)?,
+            AddressLookup::NotOurs => forwarder.write_cached(&query, rotation, out)?,
             AddressLookup::Addresses => {
                 query.write_addresses(&self.ips, zone.ttl(), out)?;
                 ResponseCode::NoError

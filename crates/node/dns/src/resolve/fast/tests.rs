@@ -2,9 +2,10 @@
 
 use super::*;
 use crate::config::Config;
+use crate::encode::encode;
 use crate::forward::Forwarder;
 use crate::resolv_conf::ResolvConf;
-use crate::resolve::{Step, encode};
+use crate::resolve::Step;
 use crate::rules::{RuleSettings, Rules};
 use crate::zone::{Endpoint, Kind, Port, Service, Zone};
 use hickory_proto::op::{Message, OpCode};
@@ -130,7 +131,7 @@ fn compare(fast: &mut FastPath, request: &[u8]) -> bool {
     };
     let (Step::Done(answer), limit) = resolver.begin(request) else { panic!("no local answer: {request:?}") };
     assert_eq!((wanted, code), (answer.queries[0].query_type, answer.metadata.response_code), "{request:?}");
-    assert_eq!(Some(bytes), encode(answer, limit), "{:?}", request.escape_ascii().to_string());
+    assert_eq!(Some(bytes), encode(&answer, limit), "{:?}", request.escape_ascii().to_string());
     assert_eq!(after, resolver.lookups.load(Ordering::Relaxed));
     true
 }
@@ -203,6 +204,21 @@ async fn each_endpoint_comes_first_whatever_the_number_of_queries_in_between() {
             assert!((0..between).all(|_| compare(&mut fast, &aaaa)));
         }
         assert_eq!(first.len(), 4, "{between} queries in between: {first:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cached_addresses_and_hosts_are_rotated_behind_their_aliases() {
+    let mut fast = fast_path("cluster.local", &[("hosts", "192.0.2.7 git.test\n192.0.2.8 git.test".into())]);
+    for (question, aliases, is_fast) in [("alias.example.org", 1, true), ("git.test", 0, false)] {
+        let (request, mut first) = (query(question, 1, None), BTreeSet::new());
+        for _ in 0..50 {
+            let (Step::Done(answer), _) = fast.resolver.begin(&request) else { panic!("no local answer") };
+            assert_eq!(answer.answers[aliases].record_type(), RecordType::A);
+            first.insert(answer.answers[aliases].data.to_string());
+            assert_eq!(compare(&mut fast, &request), is_fast);
+        }
+        assert_eq!(first.len(), 2, "{question}: {first:?}");
     }
 }
 
