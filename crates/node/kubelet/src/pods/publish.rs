@@ -7,7 +7,7 @@ use std::time::Duration;
 use isopod_api::kind::ApiObject;
 use isopod_api::patch::replacing_list;
 use isopod_api::view::core::{Pod, PodCondition, PodStatus};
-use isopod_api::view::{List, View};
+use isopod_api::view::{Any, List, View};
 use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
 use isopod_client::Api;
@@ -150,32 +150,33 @@ fn gone(error: &kube::Error) -> bool {
 
 /// A strategic merge patch of the status: changed fields, and `null` for removed ones.
 pub(crate) fn difference(from: &PodStatus, to: &PodStatus) -> Map {
-    let fields = |status: &PodStatus| match status.json().without_nulls() {
-        Value::Object(fields) => fields,
-        _ => Map::new(),
-    };
-    let (old, new) = (fields(from), fields(to));
+    let empty = Map::new();
+    let (old, new) = (from.json().as_object().unwrap_or(&empty), to.json().as_object().unwrap_or(&empty));
     // A terminal phase is final, whoever set it.
     let is_final = from.phase().get().is_some_and(is_terminal_phase) && from.phase() != to.phase();
     let is_own = |key: &str| !(FOREIGN.contains(&key) || is_final && OUTCOME.contains(&key));
     let mut out = Map::new();
-    for (key, value) in new.iter().filter(|(key, _)| is_own(key)) {
-        if old.get(key) == Some(value) {
+    for (key, value) in new.iter().filter(|(key, value)| !value.is_null() && is_own(key)) {
+        let before = &old[key.as_str()];
+        // Views compare without nulls, so that only what has changed is copied.
+        if Any::of(before) == Any::of(value) {
             continue;
         }
         let patch = match key.as_str() {
             // Merged by type: conditions that others write stay as they are.
             "conditions" => conditions(from.conditions(), to.conditions()),
             // These lists merge by IP, so they are replaced as a whole.
-            "podIPs" | "hostIPs" if old.contains_key(key) => replacing_list(value),
-            _ => value.clone(),
+            "podIPs" | "hostIPs" if !before.is_null() => replacing_list(&value.without_nulls()),
+            _ => value.without_nulls(),
         };
         if key.as_str() != "conditions" || patch.as_array().is_some_and(|list| !list.is_empty()) {
             out.insert(key.clone(), patch);
         }
     }
-    for key in old.keys().filter(|k| !new.contains_key(k) && is_own(k)) {
-        out.insert(key.clone(), Value::Null);
+    for (key, value) in old {
+        if !value.is_null() && new[key.as_str()].is_null() && is_own(key) {
+            out.insert(key.clone(), Value::Null);
+        }
     }
     out
 }
@@ -276,6 +277,17 @@ mod tests {
         }));
         let built = status(json!({"conditions": [{"type": "Ready", "status": "True"}]}));
         assert!(difference(&stored, &built).is_empty() && difference(&built, &stored).is_empty());
+    }
+
+    #[test]
+    fn a_null_removes_a_field_and_is_left_out_of_a_changed_one() {
+        let from = status(json!({"message": "m", "podIPs": null}));
+        let to = status(json!({"message": null, "podIPs": [{"ip": "1.2.3.4"}],
+            "containerStatuses": [{"name": "c", "started": null}]}));
+        assert_eq!(
+            Value::Object(difference(&from, &to)),
+            json!({"message": null, "podIPs": [{"ip": "1.2.3.4"}], "containerStatuses": [{"name": "c"}]})
+        );
     }
 
     #[test]
