@@ -61,6 +61,18 @@ impl Verdict {
     fn no(reason: &'static str, message: Option<String>) -> Self {
         Self { status: false, reason: Some(reason), message }
     }
+
+    /// Whether a condition of the same type and status has this reason, message and generation, a transition time, and
+    /// no other field.
+    fn is_all_of(&self, c: &PodCondition, generation: i64) -> bool {
+        let optional = [self.reason.is_some(), self.message.is_some(), generation != 0];
+        let fields = 3 + optional.into_iter().filter(|is_set| *is_set).count();
+        c.json().as_object().is_some_and(|found| found.len() == fields)
+            && c.has(PodCondition::LAST_TRANSITION_TIME)
+            && c.field(PodCondition::REASON).get() == self.reason
+            && c.field(PodCondition::MESSAGE).get() == self.message.as_deref()
+            && c.observed_generation() == generation
+    }
 }
 
 /// All conditions of a pod: those that the kubelet owns are recomputed, and others kept. `restarting` is true while all
@@ -107,6 +119,10 @@ pub fn set(
 fn condition(pod: &Pod, type_: &str, v: Verdict, previous: &[PodCondition], now: Timestamp) -> PodCondition {
     let status = if v.status { "True" } else { "False" };
     let unchanged = previous.iter().find(|c| c.type_() == type_).filter(|c| c.status() == status);
+    // The status is computed after every step of a pod, and few steps change a condition.
+    if let Some(same) = unchanged.filter(|c| v.is_all_of(c, pod.metadata().generation())) {
+        return same.clone();
+    }
     let mut condition = PodCondition::default()
         .with(PodCondition::TYPE, type_)
         .with(PodCondition::STATUS, status)
@@ -235,4 +251,32 @@ fn any_main_started(pod: &Pod, statuses: &[ContainerStatus]) -> bool {
             || s.last_state().terminated().is_set()
     };
     spec::main(pod).iter().any(|c| statuses.iter().any(|s| s.name() == c.name() && has_started(s)))
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_condition_with_the_same_status_keeps_only_its_transition_time() {
+        let pod = Pod::from_json(json!({"metadata": {"generation": 2}}));
+        let wanted = json!({"type": "Ready", "status": "False", "reason": "R", "message": "m",
+            "observedGeneration": 2, "lastTransitionTime": "2026-01-01T00:00:00Z"});
+        for (field, value) in [
+            ("reason", Value::from("R")),
+            ("reason", Value::from("Other")),
+            ("message", Value::from("other")),
+            ("observedGeneration", Value::from(1_i64)),
+            ("lastProbeTime", Value::from("2026-01-01T00:00:00Z")),
+        ] {
+            let mut old = wanted.clone();
+            old[field] = value;
+            let verdict = Verdict::no("R", Some("m".to_owned()));
+            let new =
+                condition(&pod, "Ready", verdict, &[PodCondition::from_json(old)], Timestamp::UNIX_EPOCH);
+            assert_eq!(new.json(), &wanted, "{field}");
+        }
+    }
 }

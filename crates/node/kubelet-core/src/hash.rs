@@ -4,6 +4,8 @@
 //! upstream's since v1.31, so that either kubelet keeps the other's containers. FNV-1a is enough, because a collision
 //! can only affect the pod's own author.
 
+use std::fmt::Write as _;
+
 use isopod_api::fnv::{fnv32a, fnv64a};
 use isopod_api::view::core::Container;
 
@@ -12,8 +14,12 @@ use isopod_api::view::core::Container;
 #[must_use]
 pub fn container(c: &Container) -> u64 {
     let json = isopod_api::json!({"image": c.image(), "name": c.name()});
-    let bytes: Vec<String> = json.to_string().bytes().map(|byte| byte.to_string()).collect();
-    let dump = format!("([]uint8)[{}]", bytes.join(" "));
+    let mut dump = String::from("([]uint8)");
+    for (at, byte) in json.to_string().bytes().enumerate() {
+        dump.push(if at == 0 { '[' } else { ' ' });
+        let _ = write!(dump, "{byte}");
+    }
+    dump.push(']');
     fnv32a(dump.as_bytes()).into()
 }
 

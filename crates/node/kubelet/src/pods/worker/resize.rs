@@ -358,11 +358,17 @@ impl Worker {
     }
 
     fn show_pod_resources(&self, status: &mut PodStatus) {
-        status.set(PodStatus::ALLOCATED_RESOURCES, resize::for_status(&self.pod).requests());
+        let allocated = resize::for_status(&self.pod);
+        status.set(PodStatus::ALLOCATED_RESOURCES, allocated.requests());
         let mut has = self.resources.allocated.clone();
         has.pod.clone_from(&self.resources.applied_to_pod);
         has.containers.extend(self.outdated().into_iter().map(|(name, _, has)| (name, has)));
-        let has = resize::for_status(&resize::with(&self.pod, &has));
+        // They differ only during a resize, and otherwise the pod need not be copied.
+        let has = if has == resize::wanted(&self.pod) {
+            allocated
+        } else {
+            resize::for_status(&resize::with(&self.pod, &has))
+        };
         status.set_or_omit(PodStatus::RESOURCES, has);
     }
 }
