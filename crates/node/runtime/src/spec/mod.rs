@@ -140,14 +140,15 @@ pub(crate) fn build(input: &Input<'_>) -> Result<(Value, Vec<StagedMount>), Erro
     if let Some(profile) = seccomp::profile(&security, input.node)? {
         linux["seccomp"] = profile;
     }
-    let spec = json!({
+    let mut spec = json!({
         "ociVersion": "1.2.0",
         "root": {"path": rootfs, "readonly": security.readonly_rootfs},
-        "process": process::process(input, &security)?,
-        "mounts": mounts,
         "annotations": annotations(input),
-        "linux": linux,
     });
+    // `json!` would copy these, and the seccomp profile alone has hundreds of strings.
+    spec["process"] = process::process(input, &security)?;
+    spec["mounts"] = mounts.into();
+    spec["linux"] = linux;
     Ok((spec, staged))
 }
 

@@ -165,12 +165,14 @@ pub(crate) fn default(capabilities: &CapsHashSet, machine: &str) -> Value {
         // clone3 passes its flags in memory, which a filter cannot inspect. On ENOSYS, libraries fall back to clone.
         rules.push(json!({"names": ["clone3"], "action": "SCMP_ACT_ERRNO", "errnoRet": ENOSYS, "args": []}));
     }
-    json!({
+    let mut profile = json!({
         "defaultAction": "SCMP_ACT_ERRNO",
         "defaultErrnoRet": EPERM,
         "architectures": architectures,
-        "syscalls": rules,
-    })
+    });
+    // `json!` would copy them.
+    profile["syscalls"] = Value::Array(rules);
+    profile
 }
 
 #[cfg(test)]
