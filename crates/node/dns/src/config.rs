@@ -1,7 +1,8 @@
 //! Configuration of the DNS server.
 
+use crate::clients::Clients;
+use crate::error::Error;
 use crate::zone::Settings;
-use crate::{Clients, Error};
 use ipnet::IpNet;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;

@@ -19,6 +19,7 @@ mod config_map;
 mod convert;
 mod datagrams;
 mod encode;
+mod error;
 mod forward;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
@@ -39,23 +40,12 @@ mod dig;
 
 pub use clients::Clients;
 pub use config::Config;
+pub use error::Error;
 
 use futures::future::BoxFuture;
 use isopod_client::Informers;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
-
-/// Why the server could not start.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// A configuration field is invalid.
-    #[error("invalid cluster DNS configuration: {0}")]
-    Config(String),
-    /// An address could not be bound, for UDP or TCP.
-    #[error("cluster DNS cannot listen on {0}")]
-    Listen(SocketAddr, #[source] std::io::Error),
-}
 
 /// Serves until `shutdown`.
 pub fn run(

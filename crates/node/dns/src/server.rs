@@ -1,12 +1,13 @@
 //! The UDP and TCP listeners.
 
+use crate::clients::Clients;
 use crate::config::Config;
 use crate::datagrams::{Batch, Socket};
 use crate::encode::encode;
+use crate::error::Error;
 use crate::metrics::{Exchange, TCP, UDP};
 use crate::resolve::fast::FastPath;
 use crate::resolve::{Resolver, Step};
-use crate::{Clients, Error};
 use isopod_connections::handover::{InFlight, Owner, Registration, Stage};
 use isopod_connections::limits::ConnectionLimit;
 use std::net::{IpAddr, SocketAddr};

@@ -10,6 +10,8 @@ use std::os::fd::AsFd;
 use futures::TryStreamExt;
 use nix::libc;
 use nix::sched::{CloneFlags, setns, unshare};
+use rtnetlink::packet_core::{NetlinkMessage, NetlinkPayload};
+use rtnetlink::packet_route::RouteNetlinkMessage;
 use rtnetlink::packet_route::link::{InfoData, InfoKind, InfoVeth, LinkMessage};
 use rtnetlink::{Error, Handle, LinkMessageBuilder, LinkUnspec, LinkVeth};
 
@@ -22,6 +24,14 @@ pub fn connect() -> io::Result<Handle> {
     let (connection, handle, _) = rtnetlink::new_connection()?;
     tokio::spawn(connection);
     Ok(handle)
+}
+
+/// The result that the kernel's response to a request reports.
+pub fn outcome(response: NetlinkMessage<RouteNetlinkMessage>) -> Result<(), Error> {
+    match response.payload {
+        NetlinkPayload::Error(error) if error.code.is_some() => Err(Error::NetlinkError(error)),
+        _ => Ok(()),
+    }
 }
 
 /// Treats these error numbers as success.

@@ -9,8 +9,9 @@ mod other_nodes;
 pub mod socket;
 pub mod traffic;
 
+use crate::error::Error;
 use crate::requests::BlockingSocket;
-use crate::{Error, links, overlay, veths};
+use crate::{links, overlay, veths};
 use futures::future::BoxFuture;
 use isopod_netfilter::listing::text_of_ruleset;
 use isopod_netfilter::netlink::Netlink;

@@ -1,6 +1,6 @@
 //! The machine's own network: its addresses and routes, their changes, and the address that stands in for a network.
 
-use crate::Error;
+use crate::error::Error;
 use crate::links::{self, connect};
 use futures::StreamExt;
 use futures::future::BoxFuture;

@@ -31,6 +31,7 @@ mod keep;
 mod links;
 pub mod load_balancer;
 mod loopback;
+mod names;
 mod neighbours;
 pub mod netns;
 mod network;
@@ -54,16 +55,8 @@ pub mod wireguard;
 
 pub use check::{Probe, check};
 pub use error::{BandwidthError, CniConfigError, Error};
+pub use names::{BRIDGE, ROUTE_PROTOCOL, TABLE};
 pub use network::{Config, Network};
 pub use purge::purge;
 pub use reached::{RoutedCidrs, reached};
 pub use ruleless::without_nftables;
-
-/// Name of the bridge.
-pub const BRIDGE: &str = "isopod0";
-
-/// Name of the nft tables.
-pub const TABLE: &str = "isopod-net";
-
-/// Route protocol number that distinguishes isopod's routes from the administrator's.
-pub const ROUTE_PROTOCOL: u8 = 118;

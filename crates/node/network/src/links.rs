@@ -1,8 +1,10 @@
 //! Links, addresses and routes, by netlink.
 
-use crate::requests::Request;
+use crate::error::Error;
+use crate::names::{BRIDGE, ROUTE_PROTOCOL};
+use crate::requests::{Request, family};
+use crate::sysctl;
 use crate::ways::Link;
-use crate::{BRIDGE, Error, ROUTE_PROTOCOL, sysctl};
 use futures::TryStreamExt;
 use ipnet::IpNet;
 use isopod_netfilter::links::{self, tolerate};
@@ -169,14 +171,6 @@ fn is_link_local(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_unicast_link_local(),
-    }
-}
-
-pub(crate) fn family(ip: IpAddr) -> rtnetlink::packet_route::AddressFamily {
-    if ip.is_ipv4() {
-        rtnetlink::packet_route::AddressFamily::Inet
-    } else {
-        rtnetlink::packet_route::AddressFamily::Inet6
     }
 }
 

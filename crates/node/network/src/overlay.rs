@@ -6,9 +6,10 @@
 //! VXLAN does not authenticate senders. An nftables table therefore admits only packets from node IPs, which is only as
 //! secure as the underlying network's protection against IP spoofing.
 
+use crate::error::Error;
 use crate::requests::Request;
 use crate::ways::PeerRoutes;
-use crate::{Error, links, sysctl};
+use crate::{links, sysctl};
 use ipnet::IpNet;
 use isopod_netfilter::netlink::Netlink;
 use isopod_netfilter::nftables::{BaseChain, Constant, Element, Field, HookPoint, Script, Set, Statement};

@@ -1,6 +1,8 @@
 //! Removing every trace of the pod network.
 
-use crate::{Error, TABLE, firewall, links, overlay, ruleless, wireguard};
+use crate::error::Error;
+use crate::names::TABLE;
+use crate::{firewall, links, overlay, ruleless, wireguard};
 use futures::future::BoxFuture;
 use isopod_netfilter::tables;
 use std::io::ErrorKind;

@@ -1,7 +1,8 @@
 //! Reports from the kernel's routes how this node reaches the pods of other nodes.
 
+use crate::error::Error;
 use crate::links::KernelRoute;
-use crate::{Error, links, overlay, wireguard};
+use crate::{links, overlay, wireguard};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use rtnetlink::Handle;

@@ -3,17 +3,15 @@
 //! The kernel executes a request inside the call that sends it, after it has waited for its one lock on all links (RTNL).
 //! Frequent requests therefore go through a [`BlockingSocket`], on a thread that may wait.
 
-use crate::Error;
-use crate::links::family;
+use crate::error::Error;
 use futures::StreamExt;
 use ipnet::IpNet;
-use isopod_netfilter::links::tolerate;
+use isopod_netfilter::links::{outcome, tolerate};
 use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use nix::libc;
 use rtnetlink::packet_core::{
     NLM_F_ACK, NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NLM_F_REQUEST, NLMSG_ERROR, NetlinkMessage,
-    NetlinkPayload,
 };
 use rtnetlink::packet_route::address::AddressHeaderFlags;
 use rtnetlink::packet_route::link::{
@@ -192,11 +190,8 @@ fn neighbour(link: u32, ip: IpAddr) -> NeighbourMessage {
     entry
 }
 
-fn outcome(response: NetlinkMessage<RouteNetlinkMessage>) -> Result<(), rtnetlink::Error> {
-    match response.payload {
-        NetlinkPayload::Error(error) if error.code.is_some() => Err(rtnetlink::Error::NetlinkError(error)),
-        _ => Ok(()),
-    }
+pub(crate) fn family(ip: IpAddr) -> AddressFamily {
+    if ip.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 }
 }
 
 /// A socket in the network namespace of the thread that opened it.

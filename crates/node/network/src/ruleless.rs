@@ -5,8 +5,10 @@
 //! keeps the pod's IP, and gets replies only where that IP is routed to this node. Each pod gets an event about this.
 
 use crate::addresses::Lease;
+use crate::error::Error;
 use crate::forward::HostPorts;
-use crate::{Error, TABLE, optional_file};
+use crate::names::TABLE;
+use crate::optional_file;
 use isopod_api::kind::BuiltInKind;
 use isopod_api::view::View;
 use isopod_api::view::core::{ObjectReference, Pod};

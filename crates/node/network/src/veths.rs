@@ -4,8 +4,10 @@
 //! what has queued up during the previous one, so a lone pod waits for no other, and an idle node has no thread.
 //! A change that is queued takes place even if its caller has left, and the removal of a link follows its creation.
 
+use crate::error::Error;
+use crate::names::BRIDGE;
 use crate::requests::{BlockingSocket, Request};
-use crate::{BRIDGE, Error, links, sysctl};
+use crate::{links, sysctl};
 use ipnet::IpNet;
 use nix::sched::{CloneFlags, setns};
 use parking_lot::Mutex;

@@ -7,7 +7,8 @@
 mod kernel;
 mod key;
 
-use crate::{Error, links, overlay};
+use crate::error::Error;
+use crate::{links, overlay};
 use ipnet::IpNet;
 use isopod_api::keys::WIREGUARD;
 use isopod_api::view::core::Node;
