@@ -35,20 +35,20 @@ pub(crate) fn encode(response: &Message, limit: usize) -> Option<Vec<u8>> {
         writer.name(&query.name);
         writer.numbers([u16::from(query.query_type), u16::from(query.query_class)]);
     }
-    let (answers, mut authorities, mut additionals) = (writer.records(&response.answers)?, 0, 0);
-    let is_complete = answers == response.answers.len() && writer.all_or_none(&response.authorities)?;
-    if is_complete {
-        authorities = response.authorities.len();
-        if writer.all_or_none(&response.additionals)? {
-            additionals = response.additionals.len();
-        }
-    }
-    let counts = HeaderCounts {
+    let answers = writer.records(&response.answers)?;
+    let mut counts = HeaderCounts {
         queries: u16::try_from(response.queries.len()).ok()?,
         answers: u16::try_from(answers).ok()?,
-        authorities: u16::try_from(authorities).ok()?,
-        additionals: u16::try_from(additionals + usize::from(response.edns.is_some())).ok()?,
+        additionals: u16::from(response.edns.is_some()),
+        ..HeaderCounts::default()
     };
+    let is_complete = answers == response.answers.len() && writer.all_or_none(&response.authorities)?;
+    if is_complete {
+        counts.authorities = u16::try_from(response.authorities.len()).ok()?;
+        if writer.all_or_none(&response.additionals)? {
+            counts.additionals += u16::try_from(response.additionals.len()).ok()?;
+        }
+    }
     let mut metadata = response.metadata;
     metadata.truncation |= !is_complete;
     let mut bytes = writer.bytes;
