@@ -19,13 +19,14 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 /// Tried in this order, until one is too small.
-const LIMITS_MIB: &str = "96,80,64,56,48,44,40";
+const LIMITS_MIB: &str = "80,64,56,48,44,40";
 const BUDGET_MIB: f64 = 48.0;
 const PODS: usize = 10;
-/// Requests run for this long before faults count, while pages that only the start needed make room.
-const WARM_UP: Duration = Duration::from_secs(6);
-/// The period of a node's lease and of its eviction checks.
-const STEADY_SECONDS: &str = "10";
+/// Requests run for this long before faults count. Pages that only the start needed make room meanwhile, and the work that
+/// a node does every ten seconds reads its code for the first time.
+const WARM_UP: Duration = Duration::from_secs(15);
+/// Three periods of a node's lease and of its eviction checks.
+const STEADY_SECONDS: &str = "30";
 const FAULTS_PER_SECOND_MAX: f64 = 1.0;
 /// For the node to be Ready, and again for the pods.
 const START_TIME_MAX: Duration = Duration::from_secs(8);
