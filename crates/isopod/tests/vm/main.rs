@@ -113,6 +113,8 @@ fn a_node_runs_pods_and_enforces_limits_on_cgroup_v2() -> Result<()> {
     // A cgroup namespace hides the node's cgroups; the container reads its limit, and cannot change it.
     is("inside", &["0::/", "67108864", "read-only"])?;
     is("devices", &["null", "denied", "privileged"])?;
+    // The volume is on the same mount as the binary.
+    is("propagation", &["visible"])?;
     let confined = "isopod-default (enforce)";
     is(
         "apparmor",

@@ -30,6 +30,8 @@ spec:
     image: test.local/busybox:1
     command: [sleep, "100000"]
     securityContext: {privileged: true}
+    volumeMounts: [{name: host, mountPath: /host, mountPropagation: HostToContainer}]
+  volumes: [{name: host, hostPath: {path: /tmp/host, type: DirectoryOrCreate}}]
 ---
 apiVersion: v1
 kind: Pod

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::{OFlag, open};
 use nix::libc::{MOUNT_ATTR_NOEXEC, MOUNT_ATTR_RDONLY};
+use nix::mount::MsFlags;
 use nix::sys::stat::Mode;
 use tokio::process::Command;
 
@@ -30,6 +31,9 @@ impl SealedBinary {
         let what = || format!("make a read-only mount of {}", path.display());
         let file = open(path, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()).what(what)?;
         let mount = trees::clone(&file, Depth::Top).what(what)?;
+        // As a peer of the program's mount, usually `/`, it could become the master of volumes from there. Linux 6.1
+        // and 6.12 propagate nothing to the slaves of a detached mount.
+        trees::set_propagation(&mount, MsFlags::MS_PRIVATE).what(what)?;
         trees::set_attributes(&mount, MOUNT_ATTR_RDONLY, Depth::Top).what(what)?;
         Ok(Self { path: path.to_owned(), mount })
     }
