@@ -1,0 +1,7 @@
+//! Bounded work.
+
+use super::Check;
+
+pub(super) fn all() -> Vec<Box<dyn Check>> {
+    Vec::new()
+}

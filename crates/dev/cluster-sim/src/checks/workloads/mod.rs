@@ -1,0 +1,7 @@
+//! Safety of workloads.
+
+use super::Check;
+
+pub(super) fn all() -> Vec<Box<dyn Check>> {
+    Vec::new()
+}

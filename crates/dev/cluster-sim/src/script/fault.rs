@@ -1,0 +1,86 @@
+//! The faults of a script. Each ends by itself, or when the script ends.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Span, Target, is_default};
+use crate::world::Component;
+
+/// Something that goes wrong.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase", deny_unknown_fields)]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum Fault {
+    /// The process is killed, and starts again later. The containers of a kubelet keep running.
+    Crash { of: Component, lasts: Span },
+    /// The process reaches no API server, or an API server no store. A leader loses its lease, and a node becomes
+    /// unreachable while its containers run.
+    Partition { of: Component, lasts: Span },
+    /// The process gets no events of a resource, such as `pods`, or of any. For an API server, that is its watch cache.
+    StaleCache {
+        of: Component,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        resource: Option<String>,
+        lasts: Span,
+        #[serde(default, skip_serializing_if = "is_default")]
+        then: Recovery,
+    },
+    /// The next `count` matching requests of the process suffer an effect.
+    Requests {
+        of: Component,
+        #[serde(default, skip_serializing_if = "is_default")]
+        matching: RequestFilter,
+        count: u32,
+        effect: Effect,
+    },
+    /// Saves the store for a later [`Fault::Restore`].
+    Snapshot,
+    /// Stops the control plane, restores the last snapshot as `isopod snapshot restore` does, and starts it again.
+    Restore,
+    /// The node loses power, which ends its containers, and boots again.
+    PowerOff { node: u8, lasts: Span },
+    /// The node's runtime fails to create sandboxes.
+    FailSandboxes { node: u8, lasts: Span },
+    /// The running containers of a pod exit.
+    KillContainers { pod: Target, exit_code: i32 },
+    /// The probes of a pod fail.
+    FailProbes { pod: Target, lasts: Span },
+}
+
+/// How a stale cache becomes current.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Recovery {
+    /// The events arrive late.
+    #[default]
+    CatchUp,
+    /// The events are lost: the watch ends with `410 Expired`, and the client lists again.
+    Relist,
+}
+
+/// Selects requests. By default, all writes except those of Events and Leases.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RequestFilter {
+    /// The resource with its subresource, such as `pods` or `pods/status`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub resource: Option<String>,
+    /// The verb.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub verb: Option<crate::world::Verb>,
+}
+
+/// What happens to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Effect {
+    /// It is not executed, and gets `409 Conflict`. Only requests that can conflict count.
+    Conflict,
+    /// It is not executed, and gets `500 InternalError`.
+    Error,
+    /// It is executed, and the connection breaks before the response.
+    LoseResponse,
+    /// It is executed late, also if its sender has crashed meanwhile.
+    DelayRequest(Span),
+    /// It is executed, and the response comes late.
+    DelayResponse(Span),
+}
