@@ -63,6 +63,8 @@ pub struct Config {
     pub controllers: Controllers,
     /// Whether the web console is served under `/console/`.
     pub console: bool,
+    /// Whether a background thread builds the OpenAPI parts of custom resources before they are requested.
+    pub prebuilds_openapi: bool,
     /// The `host:port` that discovery publishes; `None` is the advertised address and port.
     pub external_address: Option<String>,
     /// The host name that this server's identity Lease is named after; `None` maintains no Lease.
@@ -160,6 +162,7 @@ impl Config {
             has_stored_version: false,
             controllers: Controllers::Here,
             console: true,
+            prebuilds_openapi: true,
             external_address: None,
             hostname: None,
             request_timeout: crate::limits::REQUEST_TIMEOUT,

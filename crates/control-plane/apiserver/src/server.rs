@@ -205,7 +205,9 @@ impl ApiServer {
             followed.map_err(Error::PostStart)?;
             let started = tokio::try_join!(bootstrap::run(tools), self.aggregator.start());
             started.map_err(Error::PostStart)?;
-            self.published.openapi.follow(&self.registry, &self.shutdown);
+            if self.config.prebuilds_openapi {
+                self.published.openapi.follow(&self.registry, &self.shutdown);
+            }
             self.ready.store(true, Ordering::Release);
             Ok(())
         })
