@@ -55,7 +55,7 @@ enum Layout {
     /// Root directory by controller. Several controllers may share a directory.
     V1(BTreeMap<&'static str, PathBuf>),
     V2(PathBuf),
-    /// The node runs in a user namespace to which no cgroup is delegated.
+    /// The node runs on a described machine, or in a user namespace to which no cgroup is delegated.
     Unavailable,
 }
 
@@ -89,6 +89,11 @@ impl Cgroups {
             memory_qos: MemoryQos::default(),
             is_weighed: Arc::default(),
         }
+    }
+
+    /// For a machine without cgroups. The runtime still gets the limits of containers.
+    pub(crate) fn unavailable(cpu_period: Option<Duration>) -> Self {
+        Self { cpu_period, ..Self::new(Layout::Unavailable, "") }
     }
 
     /// Detects the cgroup layout. `base` is the parent of the kubelet's cgroups.

@@ -1,6 +1,7 @@
 //! The kubelet's configuration: plain values, checked once.
 
 mod host;
+mod machine;
 mod placing;
 mod resources;
 mod shutdown;
@@ -25,6 +26,7 @@ use crate::credentials::CredentialProviders;
 use crate::images::CredentialVerification;
 use crate::userns::UNIT;
 pub use host::{CgroupDriver, HostPaths, Provided};
+pub use machine::Machine;
 pub use placing::Placing;
 pub use resources::{Eviction, Reserve, ReservedGroup};
 pub use shutdown::Shutdown;
@@ -244,6 +246,8 @@ pub struct Config {
     pub tls_options: TlsOptions,
     /// Settings that the kubelet's owner has applied.
     pub provided: Provided,
+    /// What stands in for the host, under [`run_on`](crate::run_on), which sets it.
+    pub machine: Option<Machine>,
 }
 
 /// The default and the maximum of [`Config::max_container_restart_period`].
@@ -356,6 +360,7 @@ impl Config {
             system_logs: SystemLogs::default(),
             tls_options: TlsOptions::default(),
             provided: Provided::default(),
+            machine: None,
         }
     }
 
@@ -422,6 +427,11 @@ impl Config {
     pub(crate) fn limits(&self) -> Vec<Threshold> {
         let all = self.eviction.thresholds.clone();
         if self.reserve.enforce_pods { thresholds::with_allocatable(all) } else { all }
+    }
+
+    /// Whether the node is the host, so that the kubelet may mount, and use paths outside its own directories.
+    pub(crate) fn is_on_host(&self) -> bool {
+        self.machine.is_none()
     }
 
     /// The node's own addresses as text.

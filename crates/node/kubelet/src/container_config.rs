@@ -127,7 +127,9 @@ pub(crate) async fn make(cx: &Context, r: &Request<'_>) -> Result<v1::ContainerC
     for (mount, recursive) in mounts.iter_mut().zip(recursive) {
         mount.recursive_read_only = recursive;
     }
-    subpath::bind_all(parts).await?;
+    if cx.config.is_on_host() {
+        subpath::bind_all(parts).await?;
+    }
     let projected = r.volumes.paths.iter().filter(|(name, _)| is_read_only_kind(pod, name));
     let projected: Vec<&Path> = projected.map(|(_, path)| path.as_path()).collect();
     nested::create_mount_points(&mounts, &projected).await?;

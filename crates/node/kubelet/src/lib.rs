@@ -61,8 +61,8 @@ mod volumes;
 mod watch_dir;
 
 pub use config::{
-    CgroupDriver, Config, Eviction, HostPaths, ImageGc, Placing, Provided, Reserve, ReservedGroup, Shutdown,
-    Standalone, StaticPodUrl, SystemLogs, Tls,
+    CgroupDriver, Config, Eviction, HostPaths, ImageGc, Machine, Placing, Provided, Reserve, ReservedGroup,
+    Shutdown, Standalone, StaticPodUrl, SystemLogs, Tls,
 };
 pub use credentials::{CredentialProviders, ProviderConfigError, ProviderFieldError};
 pub use error::Error;
@@ -75,7 +75,7 @@ pub use isopod_kubelet_core::{
 pub use node::facts::memory_capacity;
 pub use pods::manifest::PodValidator;
 pub use root_links::SharedRootError;
-pub use start::{Dependencies, PodCidrObserver, run};
+pub use start::{Dependencies, PodCidrObserver, run, run_on};
 pub use start_gate::StartGate;
 pub use volume_transfer::freezer::{THAW_SUBCOMMAND, thaw_main};
 pub use volumes::local::{

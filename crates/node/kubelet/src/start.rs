@@ -1,5 +1,6 @@
 //! Assembles and starts the kubelet.
 
+mod described;
 mod subsystems;
 mod workers;
 
@@ -12,7 +13,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use isopod_api::release::Gate;
 use isopod_api::view::View;
-use isopod_api::view::core::{Node, Pod, Service};
+use isopod_api::view::core::{Node, Pod};
 use isopod_client::{Change, Clock, Informer, Informers, Scope};
 use isopod_component_server::plain;
 use isopod_cri::{ImageService, RuntimeService, v1};
@@ -27,9 +28,9 @@ use crate::cgroups::{Cgroups, Gauges};
 use crate::config::{CgroupDriver, Config};
 use crate::csi;
 use crate::health::Health;
-use crate::images::ImageAccess;
 use crate::kubelet::Kubelet;
 use crate::node::devices::{DevicePlugins, DraDrivers};
+use crate::node::placement::Placement;
 use crate::plugins::{Registrar, Registrars};
 use crate::pods::manifest::PodValidator;
 use crate::pods::static_pods::{self, StaticPods};
@@ -39,6 +40,8 @@ use crate::userns::UserRanges;
 use crate::{
     Error, eviction, image_gc, logs, metrics, node, plugins, runtime_events, server, shutdown, volumes,
 };
+pub use described::run_on;
+use workers::{Opened, assemble};
 
 /// Called with the node's pod CIDRs when they become known and when they change.
 pub type PodCidrObserver = Arc<dyn Fn(Vec<String>) + Send + Sync>;
@@ -61,6 +64,13 @@ pub struct Dependencies {
     pub validate_pod: PodValidator,
 }
 
+impl Dependencies {
+    fn limit_calls(&mut self, timeout: Duration) {
+        self.runtime = Arc::new(WithTimeout { service: self.runtime.clone(), timeout });
+        self.images = Arc::new(WithTimeout { service: self.images.clone(), timeout });
+    }
+}
+
 /// The retry delay while waiting for the runtime at startup.
 const RUNTIME_RETRY: Duration = Duration::from_millis(200);
 /// How often the pods' state is checked, and the files of cgroups that are no longer scraped are closed.
@@ -72,18 +82,16 @@ const HOUSEKEEPING: Duration = Duration::from_secs(30);
 /// Startup failed. Later failures are retried.
 pub fn run(
     mut config: Config,
-    dependencies: Dependencies,
+    mut dependencies: Dependencies,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(isopod_files::blocking::future(async move {
-        let Dependencies { client, runtime, images, streaming, clock, on_pod_cidr, validate_pod } =
-            dependencies;
+        config.machine = None;
         config.validate()?;
         metrics::register();
         crate::host::avoid_other_kubelet(&mut config)?;
-        let timeout = config.runtime_request_timeout;
-        let runtime: Arc<dyn RuntimeService> = Arc::new(WithTimeout { service: runtime, timeout });
-        let images: Arc<dyn ImageService> = Arc::new(WithTimeout { service: images, timeout });
+        dependencies.limit_calls(config.runtime_request_timeout);
+        let runtime = dependencies.runtime.clone();
         let listener = listen(&mut config).await?;
         make_directories(&config)?;
         let mut cgroups =
@@ -104,12 +112,7 @@ pub fn run(
                 "failed to make the data directory a shared mount; CSI driver mounts will not propagate to pods"
             );
         }
-        let user_ranges = UserRanges::open(
-            &config.data_dir.join("pods"),
-            config.user_namespace_ids_per_pod,
-            config.max_pods,
-        );
-        let placement = node::placement::Placement::open(&config)?;
+        let (user_ranges, placement) = (open_user_ranges(&config), Placement::open(&config)?);
         let stop = shutdown.child_token();
         let Some((runtime_version, driver)) = wait_for_runtime(&*runtime, &stop).await else { return Ok(()) };
         cgroups.use_driver(driver.unwrap_or(config.cgroup_driver), &config).map_err(Error::Cgroups)?;
@@ -117,26 +120,9 @@ pub fn run(
         cgroups.set_up().await.map_err(Error::Cgroups)?;
         node::allocatable::hold_others(&config, &cgroups)?;
         crate::host::publish(&config, &*runtime).await;
-        let image_access = image_access(&config, &*images, &*clock).await?;
-        let stop_informers = stop.child_token();
-        if config.standalone.is_some() {
-            stop_informers.cancel();
-        }
-        let informers = Informers::new(client.clone(), stop_informers);
-        let kubelet = Arc::new(workers::context(workers::Parts {
-            config,
-            client,
-            clock,
-            runtime,
-            runtime_version,
-            images,
-            image_access,
-            services: informers.get::<Service>(),
-            cgroups,
-            placement,
-            user_ranges,
-            shutdown: stop,
-        }));
+        let opened = Opened { runtime_version, cgroups, placement, user_ranges };
+        let (kubelet, informers) = assemble(config, &dependencies, opened, stop).await?;
+        let Dependencies { streaming, on_pod_cidr, validate_pod, .. } = dependencies;
         let (status, sources, gauges) =
             (subsystems::node(&kubelet), subsystems::sources(&kubelet), Arc::<Gauges>::default());
         tracing::info!(
@@ -167,7 +153,9 @@ pub fn run(
             kubelet.pods.set_url_read(false);
             tasks.spawn(crate::pods::url_pods::follow(sources.clone(), source, validate_pod));
         }
-        background(&kubelet, status, sources, &informers, on_pod_cidr, &mut tasks);
+        let (pods, node_changed) =
+            manage_pods(&kubelet, status, sources, &informers, on_pod_cidr, &mut tasks);
+        manage_host(&kubelet, pods, node_changed, &mut tasks);
         tasks.spawn(keep_house(kubelet.clone(), gauges));
         if let Some(at) = kubelet.config.healthz {
             let checks = kubelet.config.health.clone();
@@ -181,6 +169,10 @@ pub fn run(
             None => Ok(()),
         }
     }))
+}
+
+fn open_user_ranges(config: &Config) -> UserRanges {
+    UserRanges::open(&config.data_dir.join("pods"), config.user_namespace_ids_per_pod, config.max_pods)
 }
 
 /// Binds the port of the HTTPS server, if that runs.
@@ -220,23 +212,6 @@ fn make_directories(config: &Config) -> Result<(), Error> {
             .map_err(|source| Error::Directory { path: path.clone(), source })?;
     }
     Ok(())
-}
-
-/// Opens the image pull records, and resolves the pull intents that an earlier run left.
-async fn image_access(
-    config: &Config,
-    images: &dyn ImageService,
-    clock: &dyn Clock,
-) -> Result<ImageAccess, Error> {
-    let path = &config.data_dir;
-    let failed = |source| Error::Directory { path: path.join("image_manager"), source };
-    let access = ImageAccess::open(path, config.image_credentials.clone()).map_err(failed)?;
-    match images.list_images(v1::ListImagesRequest::default()).await {
-        Ok(list) => access.take_over(&list.images, clock.now()).map_err(failed)?,
-        // The intents stay, so their images still require a pull.
-        Err(error) => tracing::warn!(%error, "failed to list images"),
-    }
-    Ok(access)
 }
 
 /// Waits for the runtime and returns its name and version, and its cgroup driver if it reports one; `None` on shutdown.
@@ -284,14 +259,15 @@ fn registrars(kubelet: &Kubelet) -> Registrars {
     ])
 }
 
-fn background(
+/// Starts the tasks that run pods and report to the API server. Returns its pods, and the trigger of a node status update.
+fn manage_pods(
     kubelet: &Arc<Kubelet>,
     status: Arc<node::context::Context>,
     sources: Arc<source::Context>,
     informers: &Informers,
     on_pod_cidr: PodCidrObserver,
     tasks: &mut Tasks,
-) {
+) -> (Option<Informer<Pod>>, Arc<Notify>) {
     let node_changed = Arc::new(Notify::new());
     let pods = if let Some(standalone) = &kubelet.config.standalone {
         tasks.spawn(node::standalone::run(status, kubelet.orphans.clone(), standalone.pod_cidrs.clone()));
@@ -301,13 +277,26 @@ fn background(
         let pods = informers.monitored::<Pod>(&own, kubelet.conditions.view.pods.clone());
         follow_node(&status, informers, on_pod_cidr, node_changed.clone(), tasks);
         tasks.spawn(node::lease::run(subsystems::lease(kubelet), node_changed.clone()));
-        // Its checks have threads of their own.
-        let (config, conditions) = (kubelet.config.clone(), kubelet.conditions.clone());
-        tasks.0.spawn(node::disk::run(config, kubelet.pods.clone(), conditions, node_changed.clone()));
         tasks.spawn(join_cluster(kubelet.clone(), status, sources, pods.clone(), node_changed.clone()));
         Some(pods)
     };
     tasks.spawn(runtime_events::follow(subsystems::runtime_events(kubelet)));
+    tasks.spawn(logs::retired::run(kubelet.retired_logs.clone(), kubelet.config.clone()));
+    (pods, node_changed)
+}
+
+/// Starts the tasks that watch and serve the host.
+fn manage_host(
+    kubelet: &Arc<Kubelet>,
+    pods: Option<Informer<Pod>>,
+    node_changed: Arc<Notify>,
+    tasks: &mut Tasks,
+) {
+    if kubelet.config.standalone.is_none() {
+        // Its checks have threads of their own.
+        let (config, conditions) = (kubelet.config.clone(), kubelet.conditions.clone());
+        tasks.0.spawn(node::disk::run(config, kubelet.pods.clone(), conditions, node_changed.clone()));
+    }
     if Gate::PodsAPI.is_on() {
         tasks.spawn(crate::pods::api::serve(kubelet.pods.clone(), kubelet.config.data_dir.clone()));
     }
@@ -329,7 +318,6 @@ fn background(
     tasks.spawn(image_gc::run(kubelet.images.clone(), kubelet.tracer.clone()));
     tasks.spawn(logs::rotate::run(subsystems::log_rotation(kubelet)));
     tasks.spawn(logs::kept::run(kubelet.kept_logs.clone()));
-    tasks.spawn(logs::retired::run(kubelet.retired_logs.clone(), kubelet.config.clone()));
 }
 
 async fn keep_house(kubelet: Arc<Kubelet>, gauges: Arc<Gauges>) {
@@ -352,7 +340,9 @@ async fn join_cluster(
     // Registered first: admission and mirrors need the node.
     node::register::register(&status).await;
     kubelet.events.node(false, "Starting", "Starting kubelet.".to_owned());
-    warn_about_host(&kubelet);
+    if kubelet.config.is_on_host() {
+        warn_about_host(&kubelet);
+    }
     crate::sandbox_config::check_resolv_conf(&kubelet.sandboxes);
     source::follow(&sources, &pods);
     let report = node::report::run(status, node_changed);

@@ -3,7 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use isopod_plugin_api::csi::{Capability, Empty, NODE_GET_CAPABILITIES, NodeGetCapabilitiesResponse};
+use isopod_plugin_api::csi::{
+    Capability, Empty, NODE_GET_CAPABILITIES, NODE_GET_INFO, NodeGetCapabilitiesResponse, NodeGetInfoResponse,
+};
 use isopod_plugin_api::{Code, Error, Socket};
 
 use crate::config::WELL_KNOWN_DIR;
@@ -20,9 +22,19 @@ pub(crate) struct Driver {
     pub(super) endpoint: PathBuf,
     /// Major, minor and patch of the highest CSI version that it supports.
     pub(super) version: [u64; 3],
-    socket: Socket,
+    service: Service,
     /// The kubelet's root directory, and its path as the driver sees it.
     directories: (PathBuf, PathBuf),
+}
+
+/// Who answers a driver's calls.
+#[derive(Clone, Debug)]
+enum Service {
+    Socket(Socket),
+    /// Nobody: it has no capabilities, and every call succeeds.
+    Inert {
+        node_id: String,
+    },
 }
 
 /// The capabilities of a driver's node service.
@@ -55,8 +67,19 @@ impl Driver {
             name: name.to_owned(),
             endpoint: endpoint.to_owned(),
             version,
-            socket: Socket::new(socket),
+            service: Service::Socket(Socket::new(socket)),
             directories: (data_dir.to_owned(), theirs.to_owned()),
+        }
+    }
+
+    /// A driver of a described machine, whose volumes need no work on the node.
+    pub(super) fn inert(name: &str, node_id: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            endpoint: PathBuf::new(),
+            version: [1, 0, 0],
+            service: Service::Inert { node_id: node_id.to_owned() },
+            directories: Default::default(),
         }
     }
 
@@ -73,14 +96,25 @@ impl Driver {
         Q: prost::Message,
         A: prost::Message + Default,
     {
+        let Service::Socket(socket) = &self.service else { return Ok(A::default()) };
         let began = Instant::now();
-        let answer = self.socket.call(method, request, CALL).await;
+        let answer = socket.call(method, request, CALL).await;
         let code = answer.as_ref().err().map_or(Code::Ok, |error: &Error| error.code);
         metrics::csi_call(&self.name, method, code, began.elapsed());
         if let Err(error) = &answer {
             tracing::debug!(driver = self.name, method, %error, "CSI driver call failed");
         }
         answer
+    }
+
+    /// Asks what the driver knows of the node.
+    pub(super) async fn node_info(&self) -> Result<NodeGetInfoResponse, Error> {
+        match &self.service {
+            Service::Socket(_) => self.call(NODE_GET_INFO, &Empty {}).await,
+            Service::Inert { node_id } => {
+                Ok(NodeGetInfoResponse { node_id: node_id.clone(), ..Default::default() })
+            }
+        }
     }
 
     /// Queries the capabilities each time, because the driver may have been replaced.

@@ -257,12 +257,12 @@ fn adopt_publication(record: &mut Record, state: &State, uid: &str) {
 /// Opens a published block device. The runtime reports one that is unusable.
 async fn hold_open(path: PathBuf) -> Option<File> {
     let flags = (OFlag::O_NONBLOCK | OFlag::O_NOCTTY).bits();
-    let opened = tokio::task::spawn_blocking(move || {
+    let opened = crate::blocking::run(move || {
         File::options().read(true).custom_flags(flags).open(&path).inspect_err(|error| {
             tracing::warn!(device = %path.display(), %error, "failed to open raw block volume");
         })
     });
-    opened.await.ok()?.ok()
+    opened.await.ok()
 }
 
 impl MountOperation<'_> {

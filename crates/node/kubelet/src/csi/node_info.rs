@@ -11,7 +11,6 @@ use isopod_api::view::meta::ObjectMeta;
 use isopod_api::view::storage::{CSINode, CSINodeDriver, CSINodeSpec, VolumeNodeResources};
 use isopod_api::view::{List, View};
 use isopod_client::Api;
-use isopod_plugin_api::csi::{Empty, NODE_GET_INFO, NodeGetInfoResponse};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 
 use super::Context;
@@ -99,7 +98,7 @@ async fn own(cx: &Context) -> Result<CSINode, RegistrationError> {
 /// # Errors
 /// The driver's node info is unavailable, incomplete or conflicts with the node's labels.
 pub(super) async fn install(cx: &Context, driver: &Driver) -> UpdateResult {
-    let info: NodeGetInfoResponse = driver.call(NODE_GET_INFO, &Empty {}).await?;
+    let info = driver.node_info().await?;
     let driver = driver.name.as_str();
     if info.node_id.is_empty() {
         return Err(RegistrationError::EmptyNodeId);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::Volume;
 use isopod_api::view::storage::CSIDriver;
@@ -15,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::Context;
 use super::driver::Driver;
-use super::{RegistrationError, node_info};
+use super::{RETRY, RegistrationError, node_info};
 use crate::plugins::{Plugin, RegisterError, Registrar};
 
 /// Registers and deregisters CSI drivers.
@@ -28,6 +29,44 @@ pub(crate) struct Drivers {
 impl Drivers {
     pub(crate) fn new(cx: Arc<Context>) -> Self {
         Self { cx, limits: Mutex::default() }
+    }
+
+    /// Registers a driver that has no socket once the Node exists, and keeps it until this is dropped.
+    pub(crate) async fn keep_inert(self, name: String) {
+        let _ = self.cx.node.subscribe().wait_for(|node| !node.uid().is_empty()).await;
+        let mut backoff = RETRY;
+        while let Err(error) = self.add(Driver::inert(&name, &self.cx.config.node_name)).await {
+            tracing::warn!(driver = name, %error, "failed to register CSI driver");
+            tokio::time::sleep(backoff.next_delay()).await;
+        }
+        std::future::pending().await
+    }
+
+    async fn add(&self, driver: Driver) -> Result<(), RegistrationError> {
+        let (cx, name) = (&self.cx, &driver.name.clone());
+        if let Err(error) = node_info::install(cx, &driver).await {
+            // The scheduler must not count on the entry of an earlier registration.
+            if !cx.registry.driver(name).is_ok_and(|other| other.endpoint != driver.endpoint) {
+                self.remove(name).await;
+            }
+            return Err(error);
+        }
+        let limits = isopod_files::blocking::spawn(keep_limits(cx.clone(), driver.clone()));
+        self.limits.lock().insert(name.clone(), AbortOnDropHandle::new(limits));
+        cx.registry.drivers.write().insert(name.clone(), driver);
+        // Pods may have waited for it.
+        for pod in cx.pods.list() {
+            let may_use_it = |v: &Volume| {
+                v.csi().is_set()
+                    || v.persistent_volume_claim().is_set()
+                    || v.ephemeral().is_set()
+                    || isopod_rules::csi_translation::inline(v, "").is_some()
+            };
+            if pod.pod().spec().volumes().iter().any(may_use_it) {
+                pod.change(|desired| desired.refresh = true);
+            }
+        }
+        Ok(())
     }
 
     async fn remove(&self, name: &str) {
@@ -98,29 +137,7 @@ impl Registrar for Drivers {
         }
         let socket = cx.config.locate(&plugin.endpoint);
         let driver = Driver::new(name, version, &plugin.endpoint, &socket, &cx.config.data_dir);
-        if let Err(error) = node_info::install(cx, &driver).await {
-            // The scheduler must not count on the entry of an earlier registration.
-            if !cx.registry.driver(name).is_ok_and(|other| other.endpoint != plugin.endpoint) {
-                self.remove(name).await;
-            }
-            return Err(error.into());
-        }
-        let limits = isopod_files::blocking::spawn(keep_limits(cx.clone(), driver.clone()));
-        self.limits.lock().insert(name.clone(), AbortOnDropHandle::new(limits));
-        cx.registry.drivers.write().insert(name.clone(), driver);
-        // Pods may have waited for it.
-        for pod in cx.pods.list() {
-            let may_use_it = |v: &Volume| {
-                v.csi().is_set()
-                    || v.persistent_volume_claim().is_set()
-                    || v.ephemeral().is_set()
-                    || isopod_rules::csi_translation::inline(v, "").is_some()
-            };
-            if pod.pod().spec().volumes().iter().any(may_use_it) {
-                pod.change(|desired| desired.refresh = true);
-            }
-        }
-        Ok(())
+        Ok(self.add(driver).await?)
     }
 
     async fn deregister(&self, plugin: &Plugin) {

@@ -1,4 +1,4 @@
-//! Machine information and capacity, read from the kernel.
+//! Machine information and capacity, read from the kernel unless the machine is described.
 
 use std::fs;
 use std::path::Path;
@@ -168,11 +168,21 @@ pub(crate) fn pids_max() -> Option<u64> {
 /// The node's capacity.
 pub(crate) fn capacity(config: &Config) -> Amounts {
     let number = |value: u64| i64::try_from(value).unwrap_or(i64::MAX);
-    let mut out = huge_pages_of(Path::new(HUGE_PAGES));
-    out.insert("cpu".to_owned(), number(cpu_milli()));
-    out.insert("memory".to_owned(), number(memory().unwrap_or_default().capacity));
-    out.insert("ephemeral-storage".to_owned(), number(disk(&config.data_dir).capacity / 1024 * 1024));
-    let by_cores = Some(number(cpus()) * i64::from(config.pods_per_core)).filter(|pods| *pods > 0);
+    let (mut out, cpus, amounts) = match &config.machine {
+        Some(machine) => {
+            let cpus = u64::from(machine.cpus);
+            (Amounts::new(), cpus, [cpus * 1000, machine.memory_bytes, machine.storage_bytes])
+        }
+        None => {
+            let (memory, disk) = (memory().unwrap_or_default(), disk(&config.data_dir));
+            let amounts = [cpu_milli(), memory.capacity, disk.capacity / 1024 * 1024];
+            (huge_pages_of(Path::new(HUGE_PAGES)), cpus(), amounts)
+        }
+    };
+    out.extend(
+        ["cpu", "memory", "ephemeral-storage"].map(str::to_owned).into_iter().zip(amounts.map(number)),
+    );
+    let by_cores = Some(number(cpus) * i64::from(config.pods_per_core)).filter(|pods| *pods > 0);
     out.insert("pods".to_owned(), by_cores.unwrap_or(i64::MAX).min(i64::from(config.max_pods)));
     out
 }
@@ -216,7 +226,32 @@ fn boot_id() -> String {
     BOOT_ID.get_or_init(|| text("/proc/sys/kernel/random/boot_id")).clone()
 }
 
-/// Identity and software of the machine; `runtime` is the container runtime's name and version.
+/// The node's `nodeInfo`; `runtime` is the container runtime's name and version.
+pub(crate) fn node_info(config: &Config, runtime: &(String, String)) -> NodeSystemInfo {
+    match &config.machine {
+        Some(machine) => software(runtime).with(NodeSystemInfo::BOOT_ID, &machine.boot_id),
+        None => system(runtime),
+    }
+}
+
+/// The part of `nodeInfo` that does not depend on the machine.
+fn software(runtime: &(String, String)) -> NodeSystemInfo {
+    let version =
+        isopod_metrics::ProcessInfo::get().map_or(Release::current().git_version(), |info| info.git_version);
+    NodeSystemInfo::default()
+        .with(NodeSystemInfo::ARCHITECTURE, arch())
+        .with(NodeSystemInfo::CONTAINER_RUNTIME_VERSION, format!("{}://{}", runtime.0, runtime.1))
+        .with(NodeSystemInfo::KUBE_PROXY_VERSION, "")
+        .with(NodeSystemInfo::KUBELET_VERSION, version)
+        .with(NodeSystemInfo::OPERATING_SYSTEM, "linux")
+        // The API server stores these even if they are empty, which must not count as a change.
+        .with(NodeSystemInfo::KERNEL_VERSION, "")
+        .with(NodeSystemInfo::MACHINE_ID, "")
+        .with(NodeSystemInfo::OS_IMAGE, "")
+        .with(NodeSystemInfo::SYSTEM_UUID, "")
+}
+
+/// Identity and software of the host.
 pub(crate) fn system(runtime: &(String, String)) -> NodeSystemInfo {
     let kernel =
         nix::sys::utsname::uname().map(|u| u.release().to_string_lossy().into_owned()).unwrap_or_default();
@@ -228,18 +263,11 @@ pub(crate) fn system(runtime: &(String, String)) -> NodeSystemInfo {
         .to_owned();
     let machine_id = text("/etc/machine-id");
     let uuid = text("/sys/class/dmi/id/product_uuid");
-    let version =
-        isopod_metrics::ProcessInfo::get().map_or(Release::current().git_version(), |info| info.git_version);
     let swap = meminfo("SwapTotal").filter(|bytes| *bytes > 0);
-    NodeSystemInfo::default()
-        .with(NodeSystemInfo::ARCHITECTURE, arch())
+    software(runtime)
         .with(NodeSystemInfo::BOOT_ID, boot_id())
-        .with(NodeSystemInfo::CONTAINER_RUNTIME_VERSION, format!("{}://{}", runtime.0, runtime.1))
         .with(NodeSystemInfo::KERNEL_VERSION, kernel)
-        .with(NodeSystemInfo::KUBE_PROXY_VERSION, "")
-        .with(NodeSystemInfo::KUBELET_VERSION, version)
         .with(NodeSystemInfo::MACHINE_ID, &machine_id)
-        .with(NodeSystemInfo::OPERATING_SYSTEM, "linux")
         .with(NodeSystemInfo::OS_IMAGE, os_image)
         .with(NodeSystemInfo::SYSTEM_UUID, if uuid.is_empty() { machine_id } else { uuid })
         .with(

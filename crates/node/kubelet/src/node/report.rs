@@ -135,7 +135,7 @@ pub(crate) async fn status(cx: &Context, old: &Node) -> NodeStatus {
     if let Some(images) = images(cx).await {
         status.set_or_omit(NodeStatus::IMAGES, images);
     }
-    let mut info = facts::system(&cx.runtime_version);
+    let mut info = facts::node_info(config, &cx.runtime_version);
     // `status_patch` writes this field, so it must not count as a change.
     info.copy_from(NodeSystemInfo::RUNNING_IN_USER_NAMESPACE, before.node_info());
     status
@@ -333,16 +333,17 @@ fn differs(old: &NodeStatus, new: &NodeStatus) -> bool {
 }
 
 async fn write(api: &Api<Node>, cx: &Context, old: &Node, new: &NodeStatus) -> Result<Node, kube::Error> {
-    let patch = status_patch(old.status(), new);
+    let is_in_user_namespace = cx.config.is_on_host() && isopod_host::userns::current().is_some();
+    let patch = status_patch(old.status(), new, is_in_user_namespace);
     api.patch_status(&cx.config.node_name, &PatchParams::default(), &Patch::Strategic(patch)).await
 }
 
-fn status_patch(old: &NodeStatus, new: &NodeStatus) -> Value {
+fn status_patch(old: &NodeStatus, new: &NodeStatus, is_in_user_namespace: bool) -> Value {
     let mut patch = json!({"status": difference(old, new)});
     // The typed Node lacks the field, so its stored value is unknown and every patch has it.
     if NODE_REPORTS_USER_NAMESPACE.is_on() && Gate::KubeletInUserNamespace.is_on() {
         let info = Node::of_mut(&mut patch).status_mut().node_info_mut();
-        info.set(NodeSystemInfo::RUNNING_IN_USER_NAMESPACE, isopod_host::userns::current().is_some());
+        info.set(NodeSystemInfo::RUNNING_IN_USER_NAMESPACE, is_in_user_namespace);
     }
     patch
 }
@@ -434,7 +435,7 @@ mod tests {
         {
             Selection::of(release).apply();
             assert_eq!(declared_features("isopod").map(|names| names.len()), features, "{release}");
-            let patch = status_patch(Node::default().status(), &NodeStatus::default());
+            let patch = status_patch(Node::default().status(), &NodeStatus::default(), false);
             assert_eq!(
                 patch.pointer("/status/nodeInfo/runningInUserNamespace").is_some(),
                 has_user_namespace

@@ -137,7 +137,11 @@ pub(super) async fn remove_files(
 ) -> Result<(), volumes::Error> {
     let (kept, owner) = (cx.kept_logs.clone(), uid.to_owned());
     let turn = cx.kept_logs.turn.lock().await;
-    tokio::task::spawn_blocking(move || kept.keep(&owner, pod.as_deref())).await?;
+    blocking::run(move || {
+        kept.keep(&owner, pod.as_deref());
+        Ok::<_, volumes::Error>(())
+    })
+    .await?;
     drop(turn);
     cx.retired_logs.add(logs);
     let dir = cx.config.pod_dir(uid);

@@ -3,11 +3,12 @@
 use std::sync::{Arc, Weak};
 
 use isopod_api::view::core::{Node, Pod, Service};
-use isopod_client::{Clock, Informer};
-use isopod_cri::{ImageService, RuntimeService};
+use isopod_client::{Clock, Informers};
+use isopod_cri::{ImageService, v1};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::Dependencies;
 use crate::cgroups::Cgroups;
 use crate::config::Config;
 use crate::credentials::Providers;
@@ -23,39 +24,62 @@ use crate::pods::{Pods, mirror, orphans};
 use crate::projections::{PodCertificates, Requester, TrustBundles, Warn};
 use crate::tokens::Tokens;
 use crate::userns::UserRanges;
-use crate::{container_config, environment, hooks, node, observe, probes, sandbox_config, volumes};
+use crate::{Error, container_config, environment, hooks, node, observe, probes, sandbox_config, volumes};
 
 /// What startup has opened and checked.
-pub(super) struct Parts {
-    pub(super) config: Config,
-    pub(super) client: kube::Client,
-    pub(super) clock: Arc<dyn Clock>,
-    pub(super) runtime: Arc<dyn RuntimeService>,
+pub(super) struct Opened {
     pub(super) runtime_version: (String, String),
-    pub(super) images: Arc<dyn ImageService>,
-    pub(super) image_access: ImageAccess,
-    pub(super) services: Informer<Service>,
     pub(super) cgroups: Cgroups,
     pub(super) placement: Placement,
     pub(super) user_ranges: UserRanges,
-    pub(super) shutdown: CancellationToken,
 }
 
-pub(super) fn context(parts: Parts) -> Kubelet {
-    let Parts {
-        config,
-        client,
-        clock,
-        runtime,
-        runtime_version,
-        images,
-        image_access,
-        services,
-        cgroups,
-        placement,
-        user_ranges,
-        shutdown,
-    } = parts;
+/// Builds the kubelet and its informers, which end with `shutdown`.
+pub(super) async fn assemble(
+    config: Config,
+    dependencies: &Dependencies,
+    opened: Opened,
+    shutdown: CancellationToken,
+) -> Result<(Arc<Kubelet>, Informers), Error> {
+    let image_access = image_access(&config, &*dependencies.images, &*dependencies.clock).await?;
+    let stop_informers = shutdown.child_token();
+    if config.standalone.is_some() {
+        stop_informers.cancel();
+    }
+    let informers = Informers::new(dependencies.client.clone(), stop_informers);
+    let kubelet = context(config, dependencies, opened, image_access, &informers, shutdown);
+    Ok((Arc::new(kubelet), informers))
+}
+
+/// Opens the image pull records, and resolves the pull intents that an earlier run left.
+async fn image_access(
+    config: &Config,
+    images: &dyn ImageService,
+    clock: &dyn Clock,
+) -> Result<ImageAccess, Error> {
+    let path = &config.data_dir;
+    let failed = |source| Error::Directory { path: path.join("image_manager"), source };
+    let access = ImageAccess::open(path, config.image_credentials.clone()).map_err(failed)?;
+    match images.list_images(v1::ListImagesRequest::default()).await {
+        Ok(list) => access.take_over(&list.images, clock.now()).map_err(failed)?,
+        // The intents stay, so their images still require a pull.
+        Err(error) => tracing::warn!(%error, "failed to list images"),
+    }
+    Ok(access)
+}
+
+fn context(
+    config: Config,
+    dependencies: &Dependencies,
+    opened: Opened,
+    image_access: ImageAccess,
+    informers: &Informers,
+    shutdown: CancellationToken,
+) -> Kubelet {
+    let Opened { runtime_version, cgroups, placement, user_ranges } = opened;
+    let (client, clock) = (dependencies.client.clone(), dependencies.clock.clone());
+    let (runtime, images) = (dependencies.runtime.clone(), dependencies.images.clone());
+    let services = informers.get::<Service>();
     let (cgroups, user_ranges) = (Arc::new(cgroups), Arc::new(user_ranges));
     let retired_logs = Arc::<RetiredLogs>::default();
     let (config, placement, pods) = (Arc::new(config), Arc::new(placement), Arc::new(Pods::new()));

@@ -88,6 +88,8 @@ pub(super) async fn set_up(
         out.driver = Some((source.driver().to_owned(), source.volume_handle().to_owned()));
         (out.renew_at, out.keeps_labels) = (ready.look_again_at, !ready.relabel);
         ready.path
+    } else if !cx.config.is_on_host() {
+        super::place(&cx.config.pod_dir(pod.uid()), "unmounted", name)
     } else if let Some(h) = spec.host_path().if_set() {
         if !volumes::mount_options(&volume).is_empty() {
             let step = "MountVolume.MountOptionSupport check";

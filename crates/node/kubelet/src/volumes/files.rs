@@ -62,7 +62,7 @@ pub(super) async fn set_up(
     }
     let path = place(dir, plugin, v.name());
     fs::create_dir_all(&path).map_err(FsError::prepare(&path))?;
-    if on_tmpfs {
+    if on_tmpfs && cx.config.is_on_host() {
         let size = memory_size(&cx.node.borrow(), pod, None);
         mounts::tmpfs(&path, size)?;
     }

@@ -147,6 +147,11 @@ fn can_change(v: &Source) -> bool {
     !(v.empty_dir().is_set() || v.host_path().is_set() || v.nfs().is_set())
 }
 
+/// Whether a volume is nothing but a path or a mount of the host.
+fn needs_host(v: &Source) -> bool {
+    v.host_path().is_set() || v.nfs().is_set() || !v.empty_dir().medium().is_empty()
+}
+
 /// Whether the only access mode of a volume is `ReadWriteOncePod`.
 pub(crate) fn is_for_one_pod(spec: &PersistentVolumeSpec) -> bool {
     matches!(spec.access_modes().as_slice(), [mode] if mode == PersistentVolumeAccessMode::ReadWriteOncePod)
@@ -251,6 +256,9 @@ async fn one(
 ) -> Result<Volume, SetupError> {
     let failed = |error| SetupError::of(v.name(), error);
     let at = |place| Volume { place, ..Volume::default() };
+    if !cx.config.is_on_host() && needs_host(v) {
+        return Ok(at(Location::Path(place(dir, "unmounted", v.name()))));
+    }
     if let Some(h) = v.host_path().if_set() {
         return host(cx, h, ending).await.map(at).map_err(failed);
     }
