@@ -1,6 +1,7 @@
 //! What is true in the simulated cluster, whatever its components believe.
 
 mod component;
+mod history;
 mod objects;
 mod occurrence;
 
@@ -10,6 +11,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 
 pub use component::{Component, Sender, node_name};
+pub use history::{History, Version};
 pub use objects::{Objects, describe, kind_of};
 pub use occurrence::{ContainerChange, Occurrence, Request, RunningContainer, Verb, Write};
 
@@ -31,6 +33,8 @@ pub struct World {
     pub now: Timestamp,
     /// The store's objects.
     pub objects: Objects,
+    /// What a cache may still hold.
+    pub history: History,
     /// The containers that run on all nodes.
     pub containers: BTreeSet<RunningContainer>,
     /// The faults that have begun and not ended.
@@ -60,6 +64,7 @@ impl World {
             setup,
             now: START,
             objects: Objects::default(),
+            history: History::default(),
             containers: BTreeSet::new(),
             faults: Vec::new(),
             restored: None,
@@ -113,5 +118,7 @@ impl World {
                 self.restored = Some(now);
             }
         }
+        self.history.record(now, occurrence);
+        self.history.forget_before(self.horizon());
     }
 }
