@@ -1,0 +1,137 @@
+//! Feeds hand-made occurrences to the rules of one subject.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use isopod_api::{Value, json};
+use isopod_fixtures::merged;
+
+use super::{Rules, check};
+use crate::checks::Check;
+use crate::script::{Fault, Setup};
+use crate::world::{
+    Component, ContainerChange, Occurrence, Request, RunningContainer, Sender, Verb, World, Write, kind_of,
+};
+
+/// An object with the label `app=a`, whose UID is its name.
+pub(super) fn object(kind: &str, name: &str, patch: Value) -> Value {
+    let namespace = if kind == "Node" { "" } else { "default" };
+    let metadata = json!({"name": name, "namespace": namespace, "uid": name, "labels": {"app": "a"}});
+    merged(json!({"kind": kind, "metadata": metadata}), &patch)
+}
+
+/// A workload that selects `app=a`.
+pub(super) fn workload(kind: &str, name: &str, spec: Value) -> Value {
+    object(kind, name, json!({"spec": merged(json!({"selector": {"matchLabels": {"app": "a"}}}), &spec)}))
+}
+
+pub(super) fn owned(owner: &Value, object: Value) -> Value {
+    let meta = owner.metadata();
+    let reference =
+        json!({"kind": kind_of(owner), "name": meta.name(), "uid": meta.uid(), "controller": true});
+    merged(object, &json!({"metadata": {"ownerReferences": [reference]}}))
+}
+
+/// A ready pod on `n0`.
+pub(super) fn pod(name: &str, patch: Value) -> Value {
+    let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+    merged(object("Pod", name, json!({"spec": {"nodeName": "n0"}, "status": status})), &patch)
+}
+
+pub(super) struct Trial {
+    world: World,
+    check: Box<dyn Check>,
+    sender: Sender,
+    subresource: &'static str,
+}
+
+/// Each step returns the name of the rule that it breaks, or `ok`.
+impl Trial {
+    /// A cluster in which a user created these objects a minute ago.
+    pub(super) fn of<R: Rules>(objects: &[&Value]) -> Self {
+        let world = World::new(Setup::default());
+        let mut trial = Self { world, check: check::<R>(), sender: Component::User.into(), subresource: "" };
+        for object in objects {
+            assert_eq!(trial.put(object), "ok");
+        }
+        trial.wait(60);
+        trial
+    }
+
+    pub(super) fn by(&mut self, controller: &str) -> &mut Self {
+        self.sender =
+            Sender { component: Component::ControllerManager(0), controller: Some(controller.into()) };
+        self
+    }
+
+    pub(super) fn by_component(&mut self, component: Component) -> &mut Self {
+        self.sender = component.into();
+        self
+    }
+
+    pub(super) fn through(&mut self, subresource: &'static str) -> &mut Self {
+        self.subresource = subresource;
+        self
+    }
+
+    pub(super) fn wait(&mut self, seconds: u64) -> &mut Self {
+        self.world.now += Duration::from_secs(seconds);
+        self
+    }
+
+    pub(super) fn begin(&mut self, fault: Fault) -> &mut Self {
+        self.occur(&Occurrence::FaultBegan(fault));
+        self
+    }
+
+    pub(super) fn put(&mut self, object: &Value) -> String {
+        self.write(object, Some(object.clone()))
+    }
+
+    pub(super) fn patch(&mut self, object: &Value, patch: Value) -> String {
+        let current = self.world.objects.by_uid(object.metadata().uid()).unwrap();
+        self.put(&merged(current.clone(), &patch))
+    }
+
+    pub(super) fn remove(&mut self, object: &Value) -> String {
+        self.write(object, None)
+    }
+
+    /// Starts or ends a container on `n0`.
+    pub(super) fn container(&mut self, pod: &Value, name: &str, exit_code: Option<i32>) -> String {
+        let meta = pod.metadata();
+        let container = RunningContainer {
+            node: 0,
+            namespace: meta.namespace().into(),
+            pod: meta.name().into(),
+            pod_uid: meta.uid().into(),
+            name: name.into(),
+            id: String::new(),
+        };
+        self.occur(&Occurrence::Container(ContainerChange { container, exit_code }))
+    }
+
+    fn write(&mut self, object: &Value, new: Option<Value>) -> String {
+        let old = self.world.objects.by_uid(object.metadata().uid()).cloned();
+        let verb = match (&old, &new) {
+            (None, _) => Verb::Create,
+            (_, None) => Verb::Delete,
+            _ => Verb::Update,
+        };
+        let request = Some(Arc::new(Request {
+            sender: self.sender.clone(),
+            verb,
+            resource: String::new(),
+            subresource: self.subresource.into(),
+            namespace: object.metadata().namespace().into(),
+            name: object.metadata().name().into(),
+        }));
+        let kind = kind_of(object).to_owned().leak();
+        self.occur(&Occurrence::Write(Write { revision: 0, request, kind, resource: "", old, new }))
+    }
+
+    fn occur(&mut self, occurrence: &Occurrence) -> String {
+        self.world.apply(self.world.now, occurrence);
+        self.check.observe(occurrence, &self.world).map_or_else(|violation| violation.rule, |()| "ok".into())
+    }
+}
