@@ -1,0 +1,83 @@
+//! An owner creates pods, ReplicaSets, revisions and Jobs only in proportion to its size.
+
+use isopod_api::Value;
+use isopod_api::view::View;
+use isopod_api::view::core::Pod;
+
+use super::budget::Budgets;
+use crate::checks::liveness::outlook::is_evicted_in_time;
+use crate::checks::{Check, Verdict, require};
+use crate::world::{Occurrence, World, describe, kind_of};
+
+/// How often each replica may be created in quick succession: a rollout, and a whole back-off.
+const BURST_PER_REPLICA: f64 = 14.0;
+const BURST_BASE: f64 = 10.0;
+
+/// The steady rate of a replica. A CronJob runs, and a pod on a missing node is collected, about once a minute.
+const PER_SECOND: f64 = 1.0 / 30.0;
+
+#[derive(Default)]
+pub(super) struct Creations(Budgets);
+
+impl Check for Creations {
+    fn observe(&mut self, occurrence: &Occurrence, world: &World) -> Verdict {
+        let (false, Occurrence::Write(write)) = (self.0.renew(occurrence), occurrence) else { return Ok(()) };
+        if write.old.is_some() || !matches!(write.kind, "Pod" | "ReplicaSet" | "ControllerRevision" | "Job") {
+            return Ok(());
+        }
+        let object = write.object();
+        let Some(owner) = world.objects.controller_of(object) else { return Ok(()) };
+        let (slot, size) = match (write.kind, kind_of(owner)) {
+            // The pod's own `tolerationSeconds` sets the pace, and no pod fails.
+            ("Pod", _) if is_evicted_in_time(Pod::of(object).spec(), world) => return Ok(()),
+            ("Pod", "StatefulSet") => (object.metadata().name(), 1.0),
+            ("Pod", _) => ("", replicas(owner, world)),
+            _ => ("", 1.0),
+        };
+        let spent = self.0.charge((owner.metadata().uid(), write.kind, slot), PER_SECOND * size, world.now);
+        // Each completion of a Job takes a pod, however short.
+        let completions = owner["spec"]["completions"].as_f64().unwrap_or(0.0);
+        let rule = format!("{}-{}-flood", kind_of(owner), write.kind).to_lowercase();
+        require(spent <= BURST_BASE + BURST_PER_REPLICA * size + 3.0 * completions, &rule, || {
+            format!(
+                "{} created {spent:.0} {} without a back-off, the last being {}",
+                describe(owner),
+                write.resource,
+                describe(object)
+            )
+        })
+    }
+}
+
+/// How many pods of an owner may be failing independently.
+fn replicas(owner: &Value, world: &World) -> f64 {
+    let spec = &owner["spec"];
+    let size = match kind_of(owner) {
+        "DaemonSet" => Some(f64::from(world.setup.nodes)),
+        "Job" if !spec["backoffLimitPerIndex"].is_null() => spec["completions"].as_f64(),
+        "Job" => spec["parallelism"].as_f64(),
+        _ => spec["replicas"].as_f64(),
+    };
+    size.unwrap_or(1.0).max(1.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+    use crate::checks::liveness::tests::{Bench, creation, object, owned};
+
+    fn broken_rule(kind: &str, pause_millis: fn(u32) -> u64) -> Option<String> {
+        let mut bench = Bench::<Creations>::with([object(kind, "w", &json!({}))]);
+        let pod = creation("Pod", owned("Pod", "w-0", "w", &json!({})));
+        (0..60).find_map(|turn| bench.after(pause_millis(turn), &pod).err()).map(|violation| violation.rule)
+    }
+
+    #[test]
+    fn pods_need_a_growing_back_off() {
+        assert_eq!(broken_rule("DaemonSet", |_| 10).as_deref(), Some("daemonset-pod-flood"));
+        assert_eq!(broken_rule("StatefulSet", |_| 2000).as_deref(), Some("statefulset-pod-flood"));
+        assert_eq!(broken_rule("ReplicaSet", |turn| 5 << turn.min(16)), None);
+    }
+}
