@@ -15,4 +15,5 @@ pub mod observer;
 pub mod program;
 pub mod run;
 pub mod script;
+pub mod search;
 pub mod world;

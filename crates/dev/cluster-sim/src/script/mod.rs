@@ -2,14 +2,19 @@
 //!
 //! A script names no generated name or UID, so any of its steps and fields can be removed and it still runs.
 
+mod expectation;
 mod fault;
+pub mod flow;
 mod setup;
 mod span;
 mod target;
+mod text;
 
 use serde::{Deserialize, Serialize};
 
+pub use expectation::Expectation;
 pub use fault::{Effect, Fault, Recovery, RequestFilter};
+pub(crate) use flow::is_default;
 pub use setup::{Setup, Transport};
 pub use span::Span;
 pub use target::Target;
@@ -28,7 +33,7 @@ pub struct Script {
     pub steps: Vec<Step>,
 }
 
-/// One line of a script. Only the first two take time; faults last in the background.
+/// One line of a script. A fault takes no time: it lasts in the background.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum Step {
@@ -40,6 +45,8 @@ pub enum Step {
     Do(Action),
     /// A fault.
     Fault(Fault),
+    /// Waits for a state, and fails without it. Only hand-written scripts have this step.
+    Expect(Expectation),
 }
 
 /// The writes that [`Step::WaitFor`] waits for, at most for [`Writes::WAIT_MAX`].
@@ -56,9 +63,4 @@ pub struct Writes {
 impl Writes {
     /// When the script goes on without the writes.
     pub const WAIT_MAX: Span = Span::seconds(10);
-}
-
-/// For `skip_serializing_if`: a script leaves out what has its default.
-pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
 }

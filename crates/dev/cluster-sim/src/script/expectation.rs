@@ -1,0 +1,92 @@
+//! What a hand-written script expects of the objects in the store.
+
+use isopod_api::Value;
+use serde::{Deserialize, Serialize};
+
+use super::flow::flow;
+use super::{Span, Target, is_default};
+use crate::checks::{Verdict, require};
+use crate::world::{Objects, describe};
+
+/// A state that must be reached `within` a time, and then hold after every write for as long as it `lasts`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Expectation {
+    /// The object, which must exist. With a `count`, all that match.
+    pub of: Target,
+    /// Exactly so many of the objects have the fields.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub count: Option<usize>,
+    /// Some fields of the object. A field that is `null` must be absent, each item of a list must match some item, and
+    /// an empty list must be empty or absent.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub has: Value,
+    /// How long the step waits for the state.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub within: Span,
+    /// How long the state must stay.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lasts: Span,
+}
+
+impl Expectation {
+    /// Whether the objects are in the state. The ways to fail are different rules, so that shortening does not turn a
+    /// wrong field into a missing object.
+    pub fn check(&self, objects: &Objects) -> Verdict {
+        let kind = &self.of.kind;
+        let has_fields = |object: &Value| self.has.is_null() || contains(object, &self.has);
+        if let Some(count) = self.count {
+            let found = self.of.matching(objects).into_iter().filter(|object| has_fields(object)).count();
+            let rule = if found == 0 { "expect-missing" } else { "expect-count" };
+            return require(found == count, rule, || format!("{found} of kind {kind} match, not {count}"));
+        }
+        let Some(object) = self.of.resolve(objects) else {
+            return require(false, "expect-missing", || format!("no {kind} matches"));
+        };
+        require(has_fields(object), "expect-fields", || {
+            format!("{} has {}, not {}", describe(object), flow(&project(object, &self.has)), flow(&self.has))
+        })
+    }
+}
+
+fn contains(whole: &Value, part: &Value) -> bool {
+    let items = whole.as_array().map_or(&[][..], Vec::as_slice);
+    match part {
+        Value::Object(fields) => fields.iter().all(|(name, part)| contains(&whole[&**name], part)),
+        Value::Array(parts) if parts.is_empty() => items.is_empty(),
+        Value::Array(parts) => parts.iter().all(|part| items.iter().any(|item| contains(item, part))),
+        _ => whole == part,
+    }
+}
+
+/// The fields of `whole` that `part` names.
+fn project(whole: &Value, part: &Value) -> Value {
+    let Value::Object(fields) = part else { return whole.clone() };
+    Value::Object(fields.iter().map(|(name, part)| (name.clone(), project(&whole[&**name], part))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::script::flow::from_value;
+
+    #[test]
+    fn fields_items_and_counts_are_compared() {
+        let read = |text: &str| isopod_api::yaml::read(text.as_bytes()).unwrap().value;
+        let mut objects = Objects::default();
+        objects.insert(read("{kind: Pod, metadata: {name: a, uid: a}, list: [{a: 1, b: 2}, {a: 3}]}"));
+        objects.insert(read("{kind: Pod, metadata: {name: b, uid: b}}"));
+        for (text, broken) in [
+            ("{of: {kind: Pod}, has: {list: [{a: 3}, {b: 2}], spec: null}}", None),
+            ("{of: {kind: Pod}, has: {list: [{a: 3, b: 2}]}}", Some("expect-fields")),
+            ("{of: {kind: Pod}, has: {list: null}}", Some("expect-fields")),
+            ("{of: {kind: Pod}, count: 1, has: {list: []}}", None),
+            ("{of: {kind: Pod}, count: 1}", Some("expect-count")),
+            ("{of: {kind: Job}, count: 0}", None),
+            ("{of: {kind: Job}}", Some("expect-missing")),
+        ] {
+            let verdict = from_value::<Expectation>(&read(text)).unwrap().check(&objects);
+            assert_eq!(verdict.err().map(|violation| violation.rule).as_deref(), broken, "{text}");
+        }
+    }
+}
