@@ -26,7 +26,7 @@ SELECTED = not $(COMPAT)$(if $(TEST), and test($(TEST)))
 ON_RELEASE = env ISOPOD=$(or $(ISOPOD),$(abspath $(BIN)))
 
 .PHONY: all build build-arm64 deb pgo-profile release sign up down purge check check-all test test-crates test-e2e test-compat test-nightly \
-	test-slow test-release test-simulation test-faults test-soak test-vm test-vm-container-view test-vm-scale-to-zero test-vm-hosts test-deps bench audit licences lint lint-scripts docs deps clean
+	test-slow test-release test-simulation test-cluster-simulation test-faults test-soak test-vm test-vm-container-view test-vm-scale-to-zero test-vm-hosts test-deps bench audit licences lint lint-scripts docs deps clean
 
 all: build
 
@@ -125,7 +125,7 @@ test-compat:
 
 # What takes too long for every change, or needs an optimized build.
 test-nightly:
-	@$(MAKE) --no-print-directory --keep-going test-slow test-release test-simulation test-faults test-soak
+	@$(MAKE) --no-print-directory --keep-going test-slow test-release test-simulation test-cluster-simulation test-faults test-soak
 
 test-slow:
 	@scripts/stage "compat install" scripts/install-deps compat
@@ -139,6 +139,13 @@ test-release: build
 SEEDS ?= 10000
 test-simulation: deps
 	@scripts/stage simulation $(CARGO) run --release --package isopod-sim -- --seeds $(SEEDS)
+
+# Each day has its own million seeds.
+SIMULATE ?= 1h
+FROM ?= $(shell date -u +%Y%m%d)000000
+test-cluster-simulation: deps
+	@scripts/stage "cluster simulation" $(CARGO) run --release --package isopod-cluster-sim -- \
+		search --from $(FROM) --for $(SIMULATE) --keep-going --out $(or $(CARGO_TARGET_DIR),target)/cluster-simulation
 
 test-faults: build test-deps
 	@scripts/stage "fault test" $(ON_RELEASE) $(TEST_BINARY) faults

@@ -20,6 +20,7 @@ jobs:
           - {target: test-slow, cache: test}
           - {target: test-release, cache: release}
           - {target: test-simulation, cache: release}
+          - {target: test-cluster-simulation, cache: release}
           - {target: test-faults, cache: release}
           - {target: test-soak, cache: release}
           - {target: test-vm, cache: vm}

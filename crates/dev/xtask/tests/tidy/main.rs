@@ -175,7 +175,7 @@ fn crate_dependencies_match_the_reviewed_list_and_the_layering() {
                 continue;
             }
             let (upper, lower) = (layer(from), layer(to));
-            let beside = ["isopod-sim", "isopod-testkit", "xtask"].contains(&from);
+            let beside = ["isopod-cluster-sim", "isopod-sim", "isopod-testkit", "xtask"].contains(&from);
             assert!(
                 upper > lower || (upper == lower && upper < 2) || beside,
                 "{from} -> {to} does not point down"
