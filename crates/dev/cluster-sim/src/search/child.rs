@@ -13,6 +13,7 @@ use anyhow::{Context, Result, bail};
 use nix::sys::resource::{Resource, UsageWho, getrusage, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::time::TimeValLike;
+use tempfile::TempDir;
 
 use crate::checks::Violation;
 use crate::run::options::Options;
@@ -27,6 +28,7 @@ const DEADLINE: Duration = Duration::from_secs(CPU_SECONDS_MAX * 10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+const PREFIX: &str = "isopod-cluster-sim-";
 const SCRIPT: &str = "script.yaml";
 const OPTIONS: &str = "options.json";
 const OUTCOME: &str = "outcome.json";
@@ -63,7 +65,8 @@ pub fn cpu_time() -> Duration {
 /// # Errors
 /// If the child cannot be started, or refuses the script or the options.
 pub fn run(script: &Script, options: &Options) -> Result<Option<Outcome>> {
-    let directory = tempfile::Builder::new().prefix("isopod-cluster-sim-").tempdir()?;
+    // In memory if possible, since the kubelets sync their files.
+    let directory = TempDir::with_prefix_in(PREFIX, "/dev/shm").or_else(|_| TempDir::with_prefix(PREFIX))?;
     let file = |name| directory.path().join(name);
     fs::write(file(SCRIPT), script.to_string())?;
     fs::write(file(OPTIONS), serde_json::to_vec(options)?)?;
