@@ -1,27 +1,12 @@
-//! What users do.
+//! What users do: the [actions](Action) of a script, and the [`User`] who carries them out as kubectl would.
+//!
+//! The user reads the store directly, so its view is never stale, and only writes pass through an API server.
 
-use serde::{Deserialize, Serialize};
+mod action;
+mod api;
+mod drain;
+mod rollout;
+mod user;
 
-use crate::observer::Observer;
-
-/// An action of a user.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Action {}
-
-/// Carries out actions.
-pub struct User {}
-
-impl User {
-    /// A user with an administrator's client.
-    pub fn new(_client: kube::Client, _observer: Observer) -> Self {
-        Self {}
-    }
-
-    /// Sends the action's first request and returns its outcome. What takes longer, such as a drain, goes on in the background.
-    pub async fn act(&self, _action: &Action) -> Result<(), String> {
-        Ok(())
-    }
-
-    /// Stops what goes on in the background.
-    pub fn stop(&self) {}
-}
+pub use action::{Action, Propagation, TaintEffect};
+pub use user::User;
