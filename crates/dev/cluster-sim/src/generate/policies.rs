@@ -1,0 +1,141 @@
+//! ResourceQuotas, LimitRanges and PodDisruptionBudgets (PDBs). Each has the name of a workload.
+
+use serde_json::{Value, json};
+
+use super::builder::{Builder, merged};
+use super::workload::{self, Move, Workload};
+use super::{nodes, template};
+use crate::actions::{Action, Propagation};
+use crate::script::Target;
+
+const QUOTA: &str = "ResourceQuota";
+const LIMITS: &str = "LimitRange";
+const BUDGET: &str = "PodDisruptionBudget";
+
+pub(super) const QUOTA_MOVES: &[Move] = &[("quota", 4, quota), ("limit range", 1, limit_range)];
+
+pub(super) const BUDGET_MOVES: &[Move] = &[
+    ("evict under a budget", 6, |b, w| {
+        ensure_budget(b, w);
+        let first = w.any(b, "Pod");
+        for next in 0..b.dice.between(1..=3) {
+            b.act(Action::Evict(Target { pick: first.pick + next, ..first.clone() }));
+        }
+    }),
+    ("drain under a budget", 4, |b, w| {
+        ensure_budget(b, w);
+        nodes::drain(b, w);
+    }),
+    ("change a budget", 3, |b, w| {
+        ensure_budget(b, w);
+        b.patch_spec(Target::named(BUDGET, w.name), budget(b));
+    }),
+    ("delete a pod under a budget", 2, |b, w| {
+        ensure_budget(b, w);
+        workload::delete_pod(b, w);
+        b.act(Action::Evict(w.any(b, "Pod")));
+    }),
+    ("recreate a budget", 1, |b, w| {
+        if b.exists(BUDGET, w.name) {
+            b.delete(Target::named(BUDGET, w.name), Propagation::Background);
+        }
+        ensure_budget(b, w);
+    }),
+];
+
+fn quota(b: &mut Builder, w: &mut Workload) {
+    let target = Target::named(QUOTA, w.name);
+    let Some(hard) = b.manifest(QUOTA, w.name).map(|quota| quota["spec"]["hard"].clone()) else {
+        b.create(QUOTA, w.namespace, w.name, json!({"spec": quota_spec(b)}));
+        // A quota that stays must still be counted correctly.
+        if b.dice.chance(0.6) {
+            b.undo_later(Action::delete(target, Propagation::Background));
+        }
+        return;
+    };
+    if b.dice.chance(0.25) {
+        return b.delete(target, Propagation::Background);
+    }
+    let limits = limits(b);
+    let resources = hard.as_object().into_iter().flat_map(|hard| hard.keys());
+    let hard: Value = resources.map(|resource| (resource, b.dice.one_of(&limits[resource]))).collect();
+    b.patch_spec(target, json!({"hard": hard}));
+}
+
+fn limits(b: &Builder) -> Value {
+    json!({
+        "pods": ["0", "1", "2", "3", "4", "6", "20"],
+        "requests.cpu": [template::cpu(b), b.setup.cpus.to_string(), "100"],
+        "limits.memory": [template::memory(b), "100Gi"],
+        "count/pods": ["2", "5", "20"],
+        "count/replicasets.apps": ["1", "2", "5"],
+        "count/controllerrevisions.apps": ["1", "2", "5"],
+        "count/jobs.batch": ["0", "1", "3"],
+        "persistentvolumeclaims": ["0", "1", "3"],
+        "requests.storage": ["1Gi", "3Gi", "100Gi"],
+        "services": ["1", "2"],
+        "services.nodeports": ["0", "1", "3"],
+        "configmaps": ["2", "4"],
+    })
+}
+
+/// A quota with a scope can limit only pods and their resources, and one for `BestEffort` only their number.
+fn quota_spec(b: &Builder) -> Value {
+    let limits = limits(b);
+    let resource = b.dice.pick(&["pods", "pods", "requests.cpu"]);
+    let mut spec = json!({"hard": {resource: b.dice.one_of(&limits[resource])}});
+    if b.dice.chance(0.7) {
+        for _ in 0..b.dice.between(0..=2) {
+            spec["hard"] = merged(spec["hard"].take(), b.dice.one_field(&limits));
+        }
+        return spec;
+    }
+    let of_class = json!({"scopeName": "PriorityClass", "operator": b.dice.pick(&["In", "NotIn"]), "values": ["medium"]});
+    let scope = b.dice.one_of(&json!([
+        {"scopes": [if resource == "pods" { "BestEffort" } else { "NotBestEffort" }]},
+        {"scopes": ["NotBestEffort"]},
+        {"scopes": ["Terminating"]},
+        {"scopes": ["NotTerminating"]},
+        {"scopeSelector": {"matchExpressions": [of_class]}},
+    ]));
+    merged(spec, scope)
+}
+
+fn limit_range(b: &mut Builder, w: &mut Workload) {
+    let target = Target::named(LIMITS, w.name);
+    if b.exists(LIMITS, w.name) {
+        return b.delete(target, Propagation::Background);
+    }
+    let limit = b.dice.one_of(&json!([
+        {"type": "Container", "defaultRequest": {"cpu": template::cpu(b)}},
+        {"type": "Container", "default": {"cpu": template::cpu(b), "memory": template::memory(b)}},
+        {"type": "Container", "min": {"cpu": template::cpu(b)}},
+        {"type": "Pod", "max": {"cpu": template::cpu(b)}},
+        {"type": "PersistentVolumeClaim", "max": {"storage": "1Gi"}},
+    ]));
+    b.create(LIMITS, w.namespace, w.name, json!({"spec": {"limits": [limit]}}));
+    b.undo_later(Action::delete(target, Propagation::Background));
+}
+
+/// Creates a PDB, and waits for its status, without which it refuses every eviction.
+fn ensure_budget(b: &mut Builder, w: &Workload) {
+    if b.exists(BUDGET, w.name) {
+        return;
+    }
+    // The empty selector covers all pods of the namespace, and so overlaps with other budgets.
+    let selector = if b.dice.chance(0.1) { json!({}) } else { w.selector() };
+    b.create(BUDGET, w.namespace, w.name, json!({"spec": merged(json!({"selector": selector}), budget(b))}));
+    b.wait_seconds(1..=15);
+}
+
+fn budget(b: &Builder) -> Value {
+    let amount = b.dice.one_of(&json!([0, 1, 1, 1, 2, 2, 3, "0%", "1%", "34%", "50%", "100%"]));
+    let mut spec = json!({"minAvailable": null, "maxUnavailable": null});
+    if b.dice.chance(0.95) {
+        spec[b.dice.pick(&["minAvailable", "maxUnavailable"])] = amount;
+    }
+    merged(
+        spec,
+        b.dice.some_fields(&json!({"unhealthyPodEvictionPolicy": ["AlwaysAllow", "IfHealthyBudget"]})),
+    )
+}

@@ -1,0 +1,153 @@
+//! Claims and volumes. All claims of a workload have its label, whoever creates them.
+
+use serde_json::{Value, json};
+
+use super::builder::{Builder, release};
+use super::placement::ZONE;
+use super::template::{mount, put};
+use super::workload::{self, Move, Workload};
+use crate::actions::{Action, Propagation};
+use crate::nodes::{CLASS_IMMEDIATE, CLASS_ZONAL};
+use crate::script::Target;
+
+const CLAIM: &str = "PersistentVolumeClaim";
+const VOLUME: &str = "PersistentVolume";
+const DRIVER: &str = "csi.sim.example";
+/// The class of static volumes. Without a StorageClass, they bind immediately.
+const CLASS_STATIC: &str = "static";
+
+pub(super) const MOVES: &[Move] = &[
+    ("delete a claim", 4, |b, w| b.delete(w.any(b, CLAIM), Propagation::Background)),
+    ("recreate a claim", 4, recreate_claim),
+    ("spare claim", 3, |b, w| create_claim(b, w, &format!("{}-spare-{}", w.name, b.steps.len()))),
+    ("delete a volume", 3, |b, _| b.delete(any_volume(b), Propagation::Background)),
+    ("static volume", 3, |b, w| {
+        let class = b.dice.pick(&[CLASS_STATIC, CLASS_STATIC, CLASS_IMMEDIATE, CLASS_ZONAL]);
+        let claim = b.dice.pick(&[None, None, Some(shared_claim(w)), Some(format!("data-{}-1", w.name))]);
+        create_volume(b, w, class, claim.as_deref());
+    }),
+    ("change the reclaim policy", 2, |b, _| {
+        b.patch_spec(
+            any_volume(b),
+            json!({"persistentVolumeReclaimPolicy": b.dice.pick(&["Retain", "Delete"])}),
+        );
+    }),
+    ("clear a claimRef", 1, |b, _| {
+        b.patch_spec(any_volume(b), json!({"claimRef": b.dice.one_of(&json!([null, {"uid": null}]))}));
+    }),
+    ("hold a claim", 1, |b, w| {
+        let claim = w.any(b, CLAIM);
+        b.hold(claim.clone());
+        b.delete(claim, Propagation::Background);
+        b.pause();
+        b.act(release(CLAIM));
+    }),
+    ("move a volume's pod", 3, workload::delete_pod),
+];
+
+/// Gives a pod an ephemeral volume, or a claim that all pods of the workload share.
+pub(super) fn add_volume(b: &mut Builder, w: &Workload, spec: &mut Value) {
+    let volume = if b.dice.chance(0.35) {
+        let claim = json!({"metadata": {"labels": w.labels()}, "spec": claim_spec(b, w)});
+        json!({"name": "files", "ephemeral": {"volumeClaimTemplate": claim}})
+    } else {
+        json!({"name": "files", "persistentVolumeClaim": {"claimName": shared_claim(w)}})
+    };
+    put(&mut spec["volumes"], volume);
+    mount(spec, "files");
+}
+
+/// Creates the claim that the workload's pods name, unless it exists.
+pub(super) fn ensure_claims(b: &mut Builder, w: &Workload) {
+    let name = shared_claim(w);
+    if w.base["spec"]["volumes"][0]["persistentVolumeClaim"].is_object() && !b.exists(CLAIM, &name) {
+        create_claim(b, w, &name);
+        // If the claim still exists at the end, this is refused.
+        if let Some(claim) = b.manifest(CLAIM, &name).cloned() {
+            b.undo_later(Action::Create(claim));
+        }
+    }
+}
+
+/// The spec of a claim. For a static one, a volume or two are created.
+pub(super) fn claim_spec(b: &mut Builder, w: &Workload) -> Value {
+    let class = b.dice.pick(&[CLASS_IMMEDIATE, CLASS_IMMEDIATE, CLASS_ZONAL, CLASS_ZONAL, CLASS_STATIC]);
+    if class == CLASS_STATIC {
+        for _ in 0..b.dice.between(1..=2) {
+            create_volume(b, w, class, None);
+        }
+    }
+    spec_of_class(b, class)
+}
+
+fn spec_of_class(b: &Builder, class: &str) -> Value {
+    let mode = b.dice.pick(&[
+        "ReadWriteOnce",
+        "ReadWriteOnce",
+        "ReadWriteOnce",
+        "ReadWriteMany",
+        "ReadWriteOncePod",
+    ]);
+    // A static volume cannot offer `ReadWriteOncePod` together with other modes.
+    let mode = if class == CLASS_STATIC && mode == "ReadWriteOncePod" { "ReadWriteOnce" } else { mode };
+    let size = b.dice.pick(&["1Gi", "1Gi", "1Gi", "2Gi"]);
+    json!({"storageClassName": class, "accessModes": [mode], "resources": {"requests": {"storage": size}}})
+}
+
+fn shared_claim(w: &Workload) -> String {
+    format!("{}-files", w.name)
+}
+
+fn any_volume(b: &Builder) -> Target {
+    Target { kind: VOLUME.to_owned(), pick: b.dice.between(0..=5), ..Target::default() }
+}
+
+/// Creates a claim. It may be bound in advance, by its own field, by the volume's, or by both.
+fn create_claim(b: &mut Builder, w: &Workload, name: &str) {
+    let spec = if b.dice.chance(0.25) {
+        let (names_volume, is_named) = b.dice.pick(&[(true, false), (false, true), (true, true)]);
+        let volume = create_volume(b, w, CLASS_STATIC, is_named.then_some(name));
+        let mut spec = spec_of_class(b, CLASS_STATIC);
+        spec["volumeName"] = json!(names_volume.then_some(volume));
+        spec
+    } else {
+        claim_spec(b, w)
+    };
+    b.create(CLAIM, w.namespace, name, json!({"metadata": {"labels": w.labels()}, "spec": spec}));
+}
+
+/// Creates a static volume, and returns its name.
+fn create_volume(b: &mut Builder, w: &Workload, class: &str, claim: Option<&str>) -> String {
+    let name = format!("pv-{}", b.steps.len());
+    let policy = b.dice.pick(&["Retain", "Retain", "Delete", "Delete", "Recycle"]);
+    let mut volume = json!({"spec": {
+        "storageClassName": class,
+        "capacity": {"storage": b.dice.pick(&["1Gi", "2Gi", "2Gi", "5Gi"])},
+        "accessModes": ["ReadWriteOnce", "ReadWriteMany"],
+        "persistentVolumeReclaimPolicy": policy,
+        "csi": {"driver": DRIVER, "volumeHandle": name},
+        "claimRef": claim.map(|name| json!({"namespace": w.namespace.unwrap_or("default"), "name": name})),
+    }});
+    if policy == "Delete" && b.dice.chance(0.7) {
+        // A provisioner deletes only the volumes that name it.
+        volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] = json!(DRIVER);
+    }
+    if class == CLASS_ZONAL || b.dice.chance(0.2) {
+        let zone = json!({"key": ZONE, "operator": "In", "values": [format!("z{}", b.any_node() % 2)]});
+        volume["spec"]["nodeAffinity"] =
+            json!({"required": {"nodeSelectorTerms": [{"matchExpressions": [zone]}]}});
+    }
+    b.create(VOLUME, None, &name, volume);
+    name
+}
+
+/// Deletes a claim and the pods that protect it. The script creates a shared claim again, and a controller any other.
+fn recreate_claim(b: &mut Builder, w: &mut Workload) {
+    let shared = shared_claim(w);
+    let claim = if b.exists(CLAIM, &shared) { Target::named(CLAIM, &shared) } else { w.any(b, CLAIM) };
+    b.delete(claim, Propagation::Background);
+    b.short_pause();
+    b.act(Action::delete(w.first("Pod"), Propagation::Background).for_all());
+    b.wait_seconds(2..=25);
+    ensure_claims(b, w);
+}
