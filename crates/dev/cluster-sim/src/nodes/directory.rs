@@ -11,12 +11,8 @@ use std::path::{Path, PathBuf};
 pub(super) struct Directory(PathBuf);
 
 impl Directory {
-    /// Creates one, in memory if possible.
     pub(super) fn create() -> io::Result<Self> {
-        Self::create_in(Path::new("/dev/shm")).or_else(|_| Self::create_in(&std::env::temp_dir()))
-    }
-
-    fn create_in(parent: &Path) -> io::Result<Self> {
+        let parent = std::env::temp_dir();
         for attempt in 0..1000 {
             let path = parent.join(format!("isopod-cluster-sim-{}-{attempt}", std::process::id()));
             match DirBuilder::new().mode(0o700).create(&path) {
