@@ -169,13 +169,13 @@ impl Player<'_> {
     }
 
     async fn expect(&self, expectation: &Expectation) -> Verdict {
-        if expectation.check(&self.observer.world().objects).is_err() {
+        if expectation.check(&self.observer.world()).is_err() {
             self.first_state(expectation, expectation.within.0, Verdict::is_ok).await?;
         }
         if expectation.lasts.0.is_zero() {
             return Ok(());
         }
-        expectation.check(&self.observer.world().objects)?;
+        expectation.check(&self.observer.world())?;
         self.first_state(expectation, expectation.lasts.0, Verdict::is_err).await
     }
 
@@ -187,11 +187,11 @@ impl Player<'_> {
                 Occurrence::Write(write) => write.kind == expectation.of.kind,
                 other => matches!(other, Occurrence::Restored(_)),
             };
-            let verdict = is_change.then(|| expectation.check(&world.objects));
+            let verdict = is_change.then(|| expectation.check(world));
             verdict.filter(wanted).is_some_and(|verdict| sender.try_send(verdict).is_ok())
         });
         let _ = timeout(time, reached).await;
-        found.try_recv().unwrap_or_else(|_| of.check(&self.observer.world().objects))
+        found.try_recv().unwrap_or_else(|_| of.check(&self.observer.world()))
     }
 
     /// Waits until all liveness rules hold at once, or returns the one that is in the way.

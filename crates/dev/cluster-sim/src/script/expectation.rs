@@ -6,19 +6,19 @@ use serde::{Deserialize, Serialize};
 use super::flow::flow;
 use super::{Span, Target, is_default};
 use crate::checks::{Verdict, require};
-use crate::world::{Objects, describe};
+use crate::world::{World, describe};
 
 /// A state that must be reached `within` a time, and then hold after every write for as long as it `lasts`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Expectation {
-    /// The object, which must exist. With a `count`, all that match.
+    /// The object, which must exist. With a `count`, all that match. The kind may be `Event`.
     pub of: Target,
     /// Exactly so many of the objects have the fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub count: Option<usize>,
     /// Some fields of the object. A field that is `null` must be absent, each item of a list must match some item, and
-    /// an empty list must be empty or absent.
+    /// an empty list must be empty or absent. A `*` in a string stands for any text.
     #[serde(default, skip_serializing_if = "is_default")]
     pub has: Value,
     /// How long the step waits for the state.
@@ -32,8 +32,9 @@ pub struct Expectation {
 impl Expectation {
     /// Whether the objects are in the state. The ways to fail are different rules, so that shortening does not turn a
     /// wrong field into a missing object.
-    pub fn check(&self, objects: &Objects) -> Verdict {
+    pub fn check(&self, world: &World) -> Verdict {
         let kind = &self.of.kind;
+        let objects = if kind == "Event" { &world.events } else { &world.objects };
         let has_fields = |object: &Value| self.has.is_null() || contains(object, &self.has);
         if let Some(count) = self.count {
             let found = self.of.matching(objects).into_iter().filter(|object| has_fields(object)).count();
@@ -55,8 +56,15 @@ fn contains(whole: &Value, part: &Value) -> bool {
         Value::Object(fields) => fields.iter().all(|(name, part)| contains(&whole[&**name], part)),
         Value::Array(parts) if parts.is_empty() => items.is_empty(),
         Value::Array(parts) => parts.iter().all(|part| items.iter().any(|item| contains(item, part))),
+        Value::String(pattern) => whole.as_str().is_some_and(|text| fits(text, pattern)),
         _ => whole == part,
     }
+}
+
+fn fits(text: &str, pattern: &str) -> bool {
+    let Some((start, rest)) = pattern.split_once('*') else { return text == pattern };
+    let ends_fit = |text: &str| (0..=text.len()).filter_map(|at| text.get(at..)).any(|end| fits(end, rest));
+    text.strip_prefix(start).is_some_and(ends_fit)
 }
 
 /// The fields of `whole` that `part` names.
@@ -68,24 +76,30 @@ fn project(whole: &Value, part: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::script::Setup;
     use crate::script::flow::from_value;
 
     #[test]
     fn fields_items_and_counts_are_compared() {
         let read = |text: &str| isopod_api::yaml::read(text.as_bytes()).unwrap().value;
-        let mut objects = Objects::default();
-        objects.insert(read("{kind: Pod, metadata: {name: a, uid: a}, list: [{a: 1, b: 2}, {a: 3}]}"));
-        objects.insert(read("{kind: Pod, metadata: {name: b, uid: b}}"));
+        let mut world = World::new(Setup::default());
+        world.objects.insert(read("{kind: Pod, metadata: {name: a, uid: a}, list: [{a: 1, b: 2}, {a: 3}]}"));
+        world.objects.insert(read("{kind: Pod, metadata: {name: b, uid: b}}"));
+        world.events.insert(read("{kind: Event, metadata: {name: e, uid: e}, message: 'one, two, three'}"));
         for (text, broken) in [
             ("{of: {kind: Pod}, has: {list: [{a: 3}, {b: 2}], spec: null}}", None),
             ("{of: {kind: Pod}, has: {list: [{a: 3, b: 2}]}}", Some("expect-fields")),
             ("{of: {kind: Pod}, has: {list: null}}", Some("expect-fields")),
             ("{of: {kind: Pod}, count: 1, has: {list: []}}", None),
             ("{of: {kind: Pod}, count: 1}", Some("expect-count")),
+            ("{of: {kind: Event}, has: {message: 'one*two*'}}", None),
+            ("{of: {kind: Event}, has: {message: '*two'}}", Some("expect-fields")),
+            ("{of: {kind: Event}, has: {message: 'two*'}}", Some("expect-fields")),
+            ("{of: {kind: Event}, has: {reason: '*'}}", Some("expect-fields")),
             ("{of: {kind: Job}, count: 0}", None),
             ("{of: {kind: Job}}", Some("expect-missing")),
         ] {
-            let verdict = from_value::<Expectation>(&read(text)).unwrap().check(&objects);
+            let verdict = from_value::<Expectation>(&read(text)).unwrap().check(&world);
             assert_eq!(verdict.err().map(|violation| violation.rule).as_deref(), broken, "{text}");
         }
     }

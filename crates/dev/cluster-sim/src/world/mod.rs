@@ -33,6 +33,8 @@ pub struct World {
     pub now: Timestamp,
     /// The store's objects.
     pub objects: Objects,
+    /// Every Event that was written, also if it has expired.
+    pub events: Objects,
     /// What a cache may still hold.
     pub history: History,
     /// The containers that run on all nodes.
@@ -64,6 +66,7 @@ impl World {
             setup,
             now: START,
             objects: Objects::default(),
+            events: Objects::default(),
             history: History::default(),
             containers: BTreeSet::new(),
             faults: Vec::new(),
@@ -86,7 +89,7 @@ impl World {
     pub fn apply(&mut self, now: Timestamp, occurrence: &Occurrence) {
         self.now = now;
         match occurrence {
-            Occurrence::Write(write) if write.kind == "Event" => {}
+            Occurrence::Write(write) if write.kind == "Event" => self.events.insert(write.object().clone()),
             Occurrence::Write(Write { new: Some(object), .. }) => self.objects.insert(object.clone()),
             Occurrence::Write(write) => self.objects.remove(write.object()),
             Occurrence::Response { .. } => {}
