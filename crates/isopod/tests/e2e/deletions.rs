@@ -30,7 +30,7 @@ fn deleted_pods_get_events_and_deleted_built_in_objects_return() -> Result<()> {
     let cluster = control_plane()?;
     wait_for_output(&cluster, "get serviceaccount default", |_| true)?;
     cluster.apply(PODS)?;
-    wait_for_output(&cluster, "get events", |events| events.contains("FailedScheduling"))?;
+    wait_for_output(&cluster, "events --for pod/waiting", |events| events.contains("FailedScheduling"))?;
     cluster.kubectl(&["delete", "pod", "waiting", "--wait=false"])?;
     wait_for_output(&cluster, "get events", |events| {
         events.contains("skip schedule deleting pod: default/waiting")

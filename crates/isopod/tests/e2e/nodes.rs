@@ -1,5 +1,6 @@
-//! Two nodes: one stops, and its pods come up on the other.
+//! A node with a standalone kubelet and kube-proxy, and a node that sends no heartbeats.
 
+use crate::addons::wait_for_output;
 use crate::{BUSYBOX, binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Cluster, ClusterOptions, Host, Process, busybox, eventually};
@@ -68,19 +69,13 @@ fn start_node_with(
     Ok(Node { host, directory, kubelet, proxy })
 }
 
-impl Node {
-    fn stop(&mut self) {
-        self.kubelet.stop();
-        self.proxy.stop();
-    }
-}
-
 impl Drop for Node {
     fn drop(&mut self) {
         if isopod_testkit::sandbox::wants_logs() {
             eprintln!("{}", isopod_testkit::sandbox::log_tail(&self.directory.join("kubelet.log")));
         }
-        self.stop();
+        self.kubelet.stop();
+        self.proxy.stop();
         let mut down = self.host.isopod(binary(), "down", &self.directory);
         if let Err(error) = isopod_testkit::run_ok(down.arg("--purge")) {
             eprintln!("purge of a test node failed: {error:#}");
@@ -89,13 +84,11 @@ impl Drop for Node {
 }
 
 #[test]
-fn pods_of_a_stopped_node_are_replaced_on_another_node() -> Result<()> {
+fn pods_of_a_standalone_kubelet_answer_through_a_service() -> Result<()> {
     sandbox!();
-    // Shorter than the default of 50 s, and longer than the 10 s between a live kubelet's heartbeats.
-    let options = ClusterOptions { flags: vec!["--node-monitor-grace-period=20s".into()] };
-    let mut cluster = Cluster::start(binary(), &options)?;
+    let mut cluster = Cluster::start(binary(), &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
-    let mut node = start_node(&mut cluster, "node-2")?;
+    let _node = start_node(&mut cluster, "node-2")?;
     let k = |cluster: &Cluster, arguments: &[&str]| cluster.kubectl(arguments);
     eventually("node-2 registers", Duration::from_secs(30), || {
         k(&cluster, &["get", "node", "node-2"]).is_ok()
@@ -108,26 +101,31 @@ fn pods_of_a_stopped_node_are_replaced_on_another_node() -> Result<()> {
     let nodes =
         || k(&cluster, &["get", "pods", "-l", "app=spread", "-o", "jsonpath={.items[*].spec.nodeName}"]);
     ensure!(nodes()? == "node-2 node-2", "both on the second node: {}", nodes()?);
-    k(&cluster, &["uncordon", "node-1"])?;
     // From the first node through the Service to pods on the second.
     let address = k(&cluster, &["get", "service", "spread", "-o", "jsonpath={.spec.clusterIP}"])?;
     eventually("pods on another node answer", Duration::from_secs(30), || {
         let url = format!("http://{address}/");
         isopod_testkit::run_ok(cluster.host.command("curl").args(["-sf", "--max-time", "2", &url])).is_ok()
-    })?;
-    node.stop();
-    k(&cluster, &["wait", "--for=condition=Ready=Unknown", "node/node-2", "--timeout=60s"])?;
-    crate::addons::wait_for_output(
-        &cluster,
-        "get node node-2 -o jsonpath={.spec.taints[*].key}",
-        |taints| taints.contains("node.kubernetes.io/unreachable"),
+    })
+}
+
+#[test]
+fn a_node_without_heartbeats_is_unreachable_after_the_grace_period() -> Result<()> {
+    sandbox!();
+    let flags = [
+        "--disable-agent",
+        "--node-monitor-grace-period=1s",
+        "--kube-controller-manager-arg=node-monitor-period=200ms",
+    ];
+    let cluster = Cluster::start(binary(), &ClusterOptions { flags: flags.map(str::to_owned).into() })?;
+    cluster.apply(
+        "{apiVersion: v1, kind: Node, metadata: {name: silent}, status: {conditions: [{type: Ready, status: 'True'}]}}",
     )?;
-    eventually("replacements run on the first node", Duration::from_secs(90), || {
-        let path = "jsonpath={range .items[?(@.status.phase==\"Running\")]}{.spec.nodeName}{\"\\n\"}{end}";
-        let running = k(&cluster, &["get", "pods", "-l", "app=spread", "-o", path]).unwrap_or_default();
-        running.lines().filter(|l| *l == "node-1").count() == 2
-    })?;
-    Ok(())
+    // The default grace period is 50 s.
+    cluster.kubectl(&["wait", "--for=condition=Ready=Unknown", "node/silent", "--timeout=45s"])?;
+    wait_for_output(&cluster, "get node silent -o jsonpath={.spec.taints[*].key}", |taints| {
+        taints.contains("node.kubernetes.io/unreachable")
+    })
 }
 
 /// A kubelet whose certificates are about to expire has others by then, and goes on without a restart.

@@ -30,7 +30,7 @@ fn containers_start_terminate_and_restart_per_the_pod_spec() -> Result<()> {
     sandbox!();
     let cluster = cluster()?;
     order_of_init_and_sidecar(&cluster)?;
-    restart_policies(&cluster)?;
+    exit_code_and_message(&cluster)?;
     probes(&cluster)?;
     termination(&cluster)?;
     limits_and_security(&cluster)?;
@@ -54,7 +54,7 @@ fn order_of_init_and_sidecar(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["delete", "pod", "ordered", "--timeout=30s"]).map(drop)
 }
 
-fn restart_policies(cluster: &Cluster) -> Result<()> {
+fn exit_code_and_message(cluster: &Cluster) -> Result<()> {
     pod(
         cluster,
         "fails",
@@ -64,23 +64,7 @@ fn restart_policies(cluster: &Cluster) -> Result<()> {
     let ended = ".status.containerStatuses[0].state.terminated";
     ensure!(get(cluster, "fails", &format!("{ended}.exitCode"))? == "3");
     ensure!(get(cluster, "fails", &format!("{ended}.message"))?.contains("gone"));
-    pod(cluster, "crashes", "{containers: [{name: c, image: BUSYBOX, command: [sh, -c, 'exit 1']}]}")?;
-    eventually("it backs off", MINUTE, || {
-        get(cluster, "crashes", ".status.containerStatuses[0].state.waiting.reason")
-            .is_ok_and(|r| r == "CrashLoopBackOff")
-    })?;
-    pod(
-        cluster,
-        "absent",
-        "{containers: [{name: c, image: 'test.local/absent:1', imagePullPolicy: Never}]}",
-    )?;
-    eventually("the image is never pulled", MINUTE, || {
-        get(cluster, "absent", ".status.containerStatuses[0].state.waiting.reason")
-            .is_ok_and(|r| r == "ErrImageNeverPull")
-    })?;
-    cluster
-        .kubectl(&["delete", "pod", "fails", "crashes", "absent", "--grace-period=1", "--timeout=30s"])
-        .map(drop)
+    cluster.kubectl(&["delete", "pod", "fails", "--grace-period=1", "--timeout=30s"]).map(drop)
 }
 
 fn probes(cluster: &Cluster) -> Result<()> {

@@ -153,6 +153,8 @@ fn describe_and_tables(cluster: &LocalCluster) -> Result<()> {
     contains(&k(&["describe", "node", "server-1"])?, "Allocated resources")?;
     contains(&k(&["explain", "pod.spec.containers.livenessProbe"])?, "FIELDS")?;
     contains(&k(&["api-resources"])?, "deployments")?;
+    let components = k(&["get", "componentstatuses", "--no-headers"])?;
+    ensure!(components.matches("Healthy").count() == 3, "{components}");
     Ok(())
 }
 

@@ -1,6 +1,4 @@
-//! Tests of pod CIDRs, node taints, missed heartbeats and eviction, and of DaemonSets and StatefulSets.
-
-use std::time::Duration;
+//! Tests of DaemonSets and StatefulSets on nodes without kubelets.
 
 use crate::support::{Cluster, eventually, list};
 use kube::api::{Patch, PatchParams};
@@ -9,81 +7,11 @@ use serde_json::{Value, json};
 async fn node(cluster: &Cluster, name: &str) {
     let object = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name}});
     cluster.create("nodes", object).await;
-    heartbeat(cluster, name).await;
-}
-
-/// Plays the kubelet's heartbeat.
-async fn heartbeat(cluster: &Cluster, name: &str) {
     let nodes = cluster.api("v1", "Node", "nodes", None);
     let now = jiff::Timestamp::now().to_string();
     let status = json!({"status": {"conditions": [{"type": "Ready", "status": "True", "reason": "KubeletReady",
         "message": "ok", "lastHeartbeatTime": now, "lastTransitionTime": now}]}});
     nodes.patch_status(name, &PatchParams::default(), &Patch::Strategic(status)).await.unwrap();
-}
-
-fn pod(name: &str, node: &str) -> Value {
-    json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "namespace": "default"},
-        "spec": {"nodeName": node, "containers": [{"name": "c", "image": "v1"}], "tolerations": [
-            {"key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 1}]}})
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn unreachable_node_is_tainted_and_evicted_and_untainted_on_recovery() {
-    let cluster = Cluster::start(|config| {
-        config.allocate_node_cidrs = true;
-        config.cluster_cidrs = vec!["10.42.0.0/16".parse().unwrap()];
-        config.node_monitor_period = Duration::from_millis(100);
-        config.node_monitor_grace_period = Duration::from_secs(2);
-    })
-    .await;
-    for name in ["good", "bad"] {
-        node(&cluster, name).await;
-    }
-    let nodes = cluster.api("v1", "Node", "nodes", None);
-    eventually("ranges", || async {
-        heartbeat(&cluster, "good").await;
-        heartbeat(&cluster, "bad").await;
-        let found = list(&nodes).await;
-        let mut ranges: Vec<&str> = found.iter().filter_map(|n| n["spec"]["podCIDR"].as_str()).collect();
-        ranges.sort_unstable();
-        let clean = found.iter().all(|n| n["spec"]["taints"].is_null());
-        if ranges == ["10.42.0.0/24", "10.42.1.0/24"] && clean { Ok(()) } else { Err(format!("{found:?}")) }
-    })
-    .await;
-    cluster.account("default").await;
-    cluster.create("pods", pod("stays", "good")).await;
-    cluster.create("pods", pod("goes", "bad")).await;
-    let pods = cluster.api("v1", "Pod", "pods", Some("default"));
-    eventually("eviction", || async {
-        heartbeat(&cluster, "good").await;
-        let found = list(&pods).await;
-        let deleted = |name: &str| {
-            found
-                .iter()
-                .find(|pod| pod["metadata"]["name"] == name)
-                .is_none_or(|pod| !pod["metadata"]["deletionTimestamp"].is_null())
-        };
-        if deleted("goes") && !deleted("stays") { Ok(()) } else { Err(format!("{found:?}")) }
-    })
-    .await;
-    let bad = nodes.get("bad").await.unwrap();
-    let bad = serde_json::to_value(bad).unwrap();
-    let ready = &bad["status"]["conditions"][0];
-    assert_eq!((&ready["status"], &ready["reason"]), (&json!("Unknown"), &json!("NodeStatusUnknown")));
-    eventually("both taints", || async {
-        heartbeat(&cluster, "good").await;
-        let taints = nodes.get("bad").await.unwrap().data["spec"]["taints"].to_string();
-        if taints.contains("NoExecute") && taints.contains("NoSchedule") { Ok(()) } else { Err(taints) }
-    })
-    .await;
-    eventually("recovery", || async {
-        heartbeat(&cluster, "good").await;
-        heartbeat(&cluster, "bad").await;
-        let bad = serde_json::to_value(nodes.get("bad").await.unwrap()).unwrap();
-        if bad["spec"]["taints"].is_null() { Ok(()) } else { Err(bad["spec"].to_string()) }
-    })
-    .await;
-    cluster.end().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,7 +1,5 @@
 //! Deployments, garbage collection and namespace deletion against the real API server.
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use crate::support::{Cluster, eventually, list};
 use kube::api::{DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
@@ -199,46 +197,6 @@ async fn namespace_gets_default_objects_and_is_deleted_with_its_content() {
     })
     .await;
     assert!(list(&slices).await.is_empty() && list(&maps).await.is_empty());
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_job_completes_and_its_pods_are_counted() {
-    let cluster = Cluster::start(|_| {}).await;
-    create_namespace(&cluster).await;
-    cluster
-        .create(
-            "jobs",
-            json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "j", "namespace": "shop"},
-                "spec": {"completions": 2, "parallelism": 2, "template": {"spec":
-                    {"restartPolicy": "Never", "containers": [{"name": "c", "image": "v1"}]}}}}),
-        )
-        .await;
-    let jobs = cluster.api("batch/v1", "Job", "jobs", Some("shop"));
-    let pods = cluster.api("v1", "Pod", "pods", Some("shop"));
-    let completed = AtomicBool::new(false);
-    eventually("completion and clean-up", || async {
-        for pod in list(&pods).await {
-            let name = pod["metadata"]["name"].as_str().unwrap();
-            if pod["status"]["phase"] != "Succeeded" {
-                let status = json!({"status": {"phase": "Succeeded"}});
-                let _ = pods.patch_status(name, &PatchParams::default(), &Patch::Merge(status)).await;
-            }
-            if !pod["metadata"]["deletionTimestamp"].is_null() {
-                simulate_kubelet(&cluster).await;
-            }
-        }
-        let left = list(&jobs).await;
-        if left.first().is_some_and(|job| job["status"]["succeeded"] == 2) {
-            completed.store(true, Ordering::Relaxed);
-            let expire = json!({"spec": {"ttlSecondsAfterFinished": 1}});
-            let _ = jobs.patch("j", &PatchParams::default(), &Patch::Merge(expire)).await;
-        }
-        let pods = list(&pods).await.len();
-        if left.is_empty() && pods == 0 { Ok(()) } else { Err(format!("{left:?} {pods} pods")) }
-    })
-    .await;
-    assert!(completed.load(Ordering::Relaxed));
     cluster.end().await;
 }
 

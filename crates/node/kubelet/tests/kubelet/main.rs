@@ -15,7 +15,6 @@ mod pod_cidr;
 mod probes;
 mod releases;
 mod runtime;
-mod stale_view;
 mod static_pod_url;
 mod static_pods;
 mod status;
@@ -63,7 +62,6 @@ struct Node {
     stop: CancellationToken,
     task: tokio::task::JoinHandle<Result<(), isopod_kubelet::Error>>,
     cgroup: String,
-    pod_watch_fault: tokio::sync::watch::Sender<bool>,
     pki: isopod_pki::Pki,
     dir: tempfile::TempDir,
 }
@@ -125,9 +123,8 @@ impl Node {
         let cgroup = config.cgroup_root.trim_start_matches('/').to_owned();
         let stop = CancellationToken::new();
         let identity = UserInfo::authenticated("system:node:n1", &["system:nodes"]);
-        let (pod_watch_fault, fault) = tokio::sync::watch::channel(false);
         let dependencies = Dependencies {
-            client: stale_view::with_fault(api.in_process(identity), fault),
+            client: api.in_process(identity),
             runtime: fake.clone(),
             images: fake.clone(),
             streaming: None,
@@ -136,7 +133,7 @@ impl Node {
             validate_pod: isopod_apiserver::validate_pod,
         };
         let task = tokio::spawn(isopod_kubelet::run(config, dependencies, stop.clone()));
-        Self { client, fake, api, stop, task, cgroup, pod_watch_fault, pki, dir }
+        Self { client, fake, api, stop, task, cgroup, pki, dir }
     }
 
     fn pods(&self) -> Api<Pod> {

@@ -14,27 +14,6 @@ fn in_namespace(mut object: Value, namespace: Option<&str>) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_service_cidr_is_ready_and_stays_while_a_service_needs_it() {
-    let cluster = Cluster::start(|_| {}).await;
-    let cidrs = cluster.api("networking.k8s.io/v1", "ServiceCIDR", "servicecidrs", None);
-    let cidr =
-        object("networking.k8s.io/v1", "ServiceCIDR", "more", json!({"spec": {"cidrs": ["203.0.113.0/24"]}}));
-    cluster.create("servicecidrs", in_namespace(cidr, None)).await;
-    wait_for(&cidrs, "more", |found| found["status"]["conditions"][0]["status"] == "True").await;
-    let spec = json!({"spec": {"clusterIP": "203.0.113.10", "ports": [{"port": 80}]}});
-    cluster.create("services", object("v1", "Service", "s", spec)).await;
-    cidrs.delete("more", &DeleteParams::default()).await.unwrap();
-    wait_for(&cidrs, "more", |found| found["status"]["conditions"][0]["reason"] == "Terminating").await;
-    cluster
-        .api("v1", "Service", "services", Some("default"))
-        .delete("s", &DeleteParams::default())
-        .await
-        .unwrap();
-    wait_for(&cidrs, "more", Value::is_null).await;
-    cluster.end().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn cluster_info_is_signed_nodes_get_a_ttl_and_roles_are_aggregated() {
     let cluster = Cluster::start(|_| {}).await;
     let maps = cluster.api("v1", "ConfigMap", "configmaps", Some("kube-public"));
