@@ -31,6 +31,8 @@ type Condition = Box<dyn FnMut(&Occurrence, &World) -> bool + Send>;
 struct State {
     world: World,
     checks: Vec<Box<dyn Check>>,
+    /// The index of the check that was last found unsettled.
+    obstacle: usize,
     awaited: Option<(Condition, oneshot::Sender<()>)>,
     outcome: Outcome,
     digest: Digest,
@@ -47,6 +49,7 @@ impl Observer {
         let state = Mutex::new(State {
             world: World::new(setup),
             checks,
+            obstacle: 0,
             awaited: None,
             outcome: Outcome::default(),
             digest: Digest::default(),
@@ -57,7 +60,7 @@ impl Observer {
 
     /// Reports what has just happened.
     pub fn record(&self, occurrence: Occurrence) {
-        let State { world, checks, awaited, outcome, digest, is_finished } = &mut *self.0.state.lock();
+        let State { world, checks, awaited, outcome, digest, is_finished, .. } = &mut *self.0.state.lock();
         world.apply(isolation::now(), &occurrence);
         if *is_finished || self.has_failed() {
             return;
@@ -116,6 +119,19 @@ impl Observer {
         violations.filter(|violation| !self.0.options.ignores(violation)).collect()
     }
 
+    /// Whether all liveness rules hold. It is cheaper than [`Observer::unsettled`], since it stops at the first that does
+    /// not, and starts with the check that was in the way the last time.
+    pub(crate) fn is_settled(&self) -> bool {
+        let State { world, checks, obstacle, .. } = &mut *self.0.state.lock();
+        world.now = isolation::now();
+        let is_in_the_way = |&index: &usize| {
+            checks[index].settled(world).is_err_and(|violation| !self.0.options.ignores(&violation))
+        };
+        let found = (*obstacle..checks.len()).chain(0..*obstacle).find(is_in_the_way);
+        *obstacle = found.unwrap_or_default();
+        found.is_none()
+    }
+
     /// The outcome so far.
     pub(crate) fn outcome(&self) -> MappedMutexGuard<'_, Outcome> {
         MutexGuard::map(self.0.state.lock(), |state| &mut state.outcome)
@@ -149,6 +165,26 @@ mod tests {
         fn settled(&self, _: &World) -> Verdict {
             require(false, self.0, String::new)
         }
+    }
+
+    /// Holds while this many faults last.
+    struct Faults(std::ops::Range<usize>);
+
+    impl Check for Faults {
+        fn settled(&self, world: &World) -> Verdict {
+            require(self.0.contains(&world.faults.len()), "faults", String::new)
+        }
+    }
+
+    #[test]
+    fn a_check_before_the_last_obstacle_is_asked_again() {
+        let checks = [0..2, 1..3].map(|range| Box::new(Faults(range)) as Box<dyn Check>);
+        let observer = Observer::new(Setup::default(), checks.into());
+        assert!(!observer.is_settled());
+        (0..2).for_each(|_| observer.record(Occurrence::FaultBegan(Fault::Snapshot)));
+        assert!(!observer.is_settled());
+        observer.record(Occurrence::FaultEnded(Fault::Snapshot));
+        assert!(observer.is_settled());
     }
 
     #[test]

@@ -12,7 +12,7 @@ use ipnet::{IpNet, Ipv4Net};
 use isopod_api::identity::UserInfo;
 use isopod_api::release::Gate;
 use isopod_apiserver::ApiServer;
-use isopod_client::Informers;
+use isopod_client::{Informers, LeaderElectionConfig};
 use isopod_controller_manager as manager;
 use isopod_scheduler as scheduler;
 use tokio_util::sync::CancellationToken;
@@ -29,11 +29,18 @@ pub const NODE_PORTS: RangeInclusive<u16> = 30_000..=30_011;
 /// The range from which nodes get their pod CIDRs.
 pub const CLUSTER_CIDR: IpNet = IpNet::V4(Ipv4Net::new_assert(Ipv4Addr::new(10, 42, 0, 0), 16));
 
+/// The cluster's CA, whose key nobody has. A kubelet's configuration and a ClusterTrustBundle need a valid certificate.
+pub const CA: &str = include_str!("ca.crt");
+
 /// The store is near its API servers, however slow the network is. One request may need dozens of round trips.
 const STORE_LATENCY_MAX: Duration = Duration::from_millis(5);
 
 /// The delay before a component that lost its lease rejoins the election, or one that failed to start is started again.
 const AGAIN: Duration = Duration::from_secs(1);
+
+/// How often a candidate renews or reads the lease. It is twice the default, which halves the cost of an election, and
+/// leaves a leader a second attempt before its deadline.
+const ELECTION_PERIOD: Duration = Duration::from_secs(4);
 
 /// Starts a life of a process of the control plane, with empty caches.
 pub(super) fn start(network: &Network, component: Component) -> Process {
@@ -53,6 +60,10 @@ pub(super) fn start(network: &Network, component: Component) -> Process {
 
 fn host(number: u8) -> String {
     format!("server-{number}")
+}
+
+fn slowed(election: LeaderElectionConfig) -> LeaderElectionConfig {
+    LeaderElectionConfig { retry_period: ELECTION_PERIOD, ..election }
 }
 
 fn api_config(number: u8) -> isopod_apiserver::Config {
@@ -107,11 +118,11 @@ async fn serve(
 
 async fn run_manager(process: Process, candidate: Option<String>) {
     let config = manager::Config {
-        leader_elect: candidate.as_deref().map(manager::leader_election),
+        leader_elect: candidate.as_deref().map(manager::leader_election).map(slowed),
         allocate_node_cidrs: true,
         cluster_cidrs: vec![CLUSTER_CIDR],
         service_cidrs: vec![SERVICE_CIDR],
-        root_ca: Some("the cluster's CA".to_owned().into()),
+        root_ca: Some(CA.to_owned().into()),
         ..manager::Config::default()
     };
     let life = process.life.clone();
@@ -129,7 +140,7 @@ async fn run_manager(process: Process, candidate: Option<String>) {
 
 async fn run_scheduler(process: Process, candidate: Option<String>) {
     let config = scheduler::Config {
-        leader_elect: candidate.as_deref().map(scheduler::leader_election),
+        leader_elect: candidate.as_deref().map(scheduler::leader_election).map(slowed),
         gang_scheduling: Gate::GangScheduling.is_on(),
         ..scheduler::Config::default()
     };

@@ -20,7 +20,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use isopod_api::view::core::Node;
 
-pub use control_plane::{CLUSTER_CIDR, NODE_PORTS, SERVICE_CIDR};
+pub use control_plane::{CA, CLUSTER_CIDR, NODE_PORTS, SERVICE_CIDR};
 use faults::Injector;
 pub use network::{Network, Process};
 

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use isopod_api::identity::{GROUP_NODES, NODE_PREFIX, UserInfo};
 use isopod_client::SystemClock;
@@ -13,13 +14,18 @@ use tokio_util::sync::CancellationToken;
 
 use super::runtime::{Connection, Runtime};
 use super::{DRIVER, ZONE_LABEL};
-use crate::cluster::{Network, Process};
+use crate::cluster::{CA, Network, Process};
 use crate::observer::Observer;
 use crate::world::{Component, node_name};
 
-/// A kubelet's configuration needs a CA even if its server does not run. Nobody has the key.
-const UNUSED_CA: &str = include_str!("unused-ca.crt");
 const GIB: u64 = 1 << 30;
+
+/// How often a kubelet renews its Lease and looks for changes of its node that nothing announces. It is twice the default,
+/// since heartbeats are the largest cost of a quiet minute, and two still fit into the node controller's grace period.
+const HEARTBEAT: Duration = Duration::from_secs(20);
+
+/// Simulated containers write no logs.
+const LOG_ROTATION: Duration = Duration::from_secs(600);
 
 pub(super) struct Node {
     number: u8,
@@ -46,7 +52,7 @@ impl Drop for Life {
 fn config(number: u8, root: &Path) -> anyhow::Result<Config> {
     let name = node_name(number);
     let directory = root.join(&name);
-    let tls = Tls { serving: ServingCertificate::awaited(), clients: Arc::new(ClientTrust::new(UNUSED_CA)?) };
+    let tls = Tls { serving: ServingCertificate::awaited(), clients: Arc::new(ClientTrust::new(CA)?) };
     let mut config = Config::new(&name, IpAddr::from([192, 168, number, 1]), directory.clone(), tls);
     config.run_dir = directory.join("run");
     // The Node publishes this path, so it must be the same in every run. It cannot be created.
@@ -56,6 +62,9 @@ fn config(number: u8, root: &Path) -> anyhow::Result<Config> {
     config.node_labels.insert(ZONE_LABEL.to_owned(), format!("z{}", number % 2));
     // All of the capacity is allocatable.
     config.eviction.thresholds.clear();
+    config.lease_renew = HEARTBEAT;
+    config.node_status_update = HEARTBEAT;
+    config.container_log_monitor_interval = LOG_ROTATION;
     Ok(config)
 }
 

@@ -197,18 +197,21 @@ impl Player<'_> {
     /// Waits until all liveness rules hold at once, or returns the one that is in the way.
     async fn settle(&self) -> Option<Violation> {
         let mut tries: Vec<Vec<Violation>> = Vec::new();
-        for _ in 0..SETTLE_TRIES {
+        for left in (0..SETTLE_TRIES).rev() {
             sleep(SETTLE_INTERVAL).await;
-            let unsettled = self.observer.unsettled();
-            if unsettled.is_empty() {
+            if self.observer.is_settled() {
                 return None;
             }
+            if left >= LAST_TRIES && !self.options.trace {
+                continue;
+            }
+            let unsettled = self.observer.unsettled();
             for new in unsettled.iter().filter(|new| tries.last().is_none_or(|last| !last.contains(new))) {
                 self.trace("unsettled", || format!("{}: {}", new.rule, new.detail));
             }
             tries.push(unsettled);
         }
-        most_persistent(&tries[SETTLE_TRIES - LAST_TRIES..]).cloned()
+        most_persistent(&tries[tries.len() - LAST_TRIES..]).cloned()
     }
 }
 

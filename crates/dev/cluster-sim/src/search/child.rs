@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -13,6 +13,8 @@ use anyhow::{Context, Result, bail};
 use nix::sys::resource::{Resource, UsageWho, getrusage, setrlimit};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::time::TimeValLike;
+use nix::sys::wait::{Id, WaitPidFlag, waitid};
+use nix::unistd::Pid;
 use tempfile::TempDir;
 
 use crate::checks::Violation;
@@ -26,7 +28,8 @@ const CPU_SECONDS_MAX: u64 = if cfg!(debug_assertions) { 300 } else { 30 };
 /// A deadlock uses no CPU time.
 const DEADLINE: Duration = Duration::from_secs(CPU_SECONDS_MAX * 10);
 
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How soon an interrupt or the deadline is noticed.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 const PREFIX: &str = "isopod-cluster-sim-";
 const SCRIPT: &str = "script.yaml";
@@ -81,6 +84,7 @@ pub fn run(script: &Script, options: &Options) -> Result<Option<Outcome>> {
         .stderr(if is_watched { Stdio::inherit() } else { File::create(file(STDERR))?.into() })
         .spawn()
         .context("failed to start a run")?;
+    unpark_on_exit(&child);
     let began = Instant::now();
     let status = loop {
         if let Some(status) = child.try_wait()? {
@@ -98,6 +102,15 @@ pub fn run(script: &Script, options: &Options) -> Result<Option<Outcome>> {
         return Ok(Some(serde_json::from_slice(&fs::read(file(OUTCOME))?)?));
     }
     explain(status, &fs::read_to_string(file(STDERR)).unwrap_or_default()).map(Some)
+}
+
+/// Wakes the calling thread when a child has ended, and leaves the child for it to collect.
+fn unpark_on_exit(child: &Child) {
+    let (pid, waiter) = (Pid::from_raw(child.id().cast_signed()), std::thread::current());
+    std::thread::spawn(move || {
+        let _ = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
+        waiter.unpark();
+    });
 }
 
 fn explain(status: ExitStatus, stderr: &str) -> Result<Outcome> {

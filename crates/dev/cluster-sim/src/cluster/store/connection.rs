@@ -46,6 +46,11 @@ fn header(revision: i64) -> Option<ResponseHeader> {
 impl Connection {
     async fn call<T>(&self, execute: impl FnOnce(&Store) -> Result<T, Error>) -> Result<T, Error> {
         self.travel().await?;
+        self.read(execute).await
+    }
+
+    /// A call that changes nothing needs only one timer: what matters is that its result is old when it arrives.
+    async fn read<T>(&self, execute: impl FnOnce(&Store) -> Result<T, Error>) -> Result<T, Error> {
         let response = execute(&self.store);
         self.travel().await?;
         response
@@ -122,7 +127,7 @@ impl Cursor {
 #[async_trait]
 impl isopod_kv::Store for Connection {
     async fn range(&self, request: RangeRequest) -> Result<RangeResponse, Error> {
-        self.call(|store| store.data.lock().state.range(&request)).await
+        self.read(|store| store.data.lock().state.range(&request)).await
     }
 
     async fn put(&self, request: PutRequest) -> Result<PutResponse, Error> {
