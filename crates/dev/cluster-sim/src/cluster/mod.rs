@@ -5,6 +5,7 @@
 //!
 //! All components share the statics of one process. For metrics and logs that does not matter. But when a kubelet asks the
 //! watches of its process to [recover](isopod_client::recovery), those of all components do, as on a server with a node.
+//! So after an outage all caches catch up within seconds, whereas those of separate processes may take half a minute.
 
 mod conditions;
 mod control_plane;
