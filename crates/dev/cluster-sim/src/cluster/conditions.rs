@@ -41,6 +41,10 @@ impl Conditions {
         self.0.borrow().iter().any(is_wanted)
     }
 
+    pub(super) fn find_map<T>(&self, select: impl FnMut(&Fault) -> Option<T>) -> Option<T> {
+        self.0.borrow().iter().find_map(select)
+    }
+
     pub(super) fn subscribe(&self) -> watch::Receiver<Vec<Fault>> {
         self.0.subscribe()
     }

@@ -15,8 +15,8 @@ use tokio_util::task::TaskTracker;
 use super::control_plane;
 use super::network::{Network, Process};
 use crate::nodes::Nodes;
-use crate::script::Fault;
-use crate::world::{Component, Occurrence};
+use crate::script::{Fault, Span};
+use crate::world::{Component, Occurrence, Request};
 
 /// How long the control plane is down for a restore.
 const RESTORE_TIME: Duration = Duration::from_secs(5);
@@ -51,6 +51,9 @@ fn on_existing(fault: &Fault, servers: u8, nodes: u8) -> Option<Fault> {
         Fault::Crash { of, .. }
         | Fault::Partition { of, .. }
         | Fault::StaleCache { of, .. }
+        | Fault::Lag { of, .. }
+        | Fault::Flaky { of, .. }
+        | Fault::Fragile { of, .. }
         | Fault::Requests { of, .. } => match of {
             Component::ApiServer(number)
             | Component::ControllerManager(number)
@@ -109,7 +112,13 @@ impl Injector {
             Fault::Requests { of, matching, count, effect } => {
                 traps.clone().set(*of, matching.clone(), *count, *effect, healed).boxed()
             }
+            Fault::Fragile { of, one_in, lasts } => {
+                let crashes = self.clone().crash_after_writes(*of, *one_in).boxed();
+                futures::future::select(after(lasts.0), crashes).map(drop).boxed()
+            }
             Fault::Crash { lasts, .. }
+            | Fault::Lag { lasts, .. }
+            | Fault::Flaky { lasts, .. }
             | Fault::Partition { lasts, .. }
             | Fault::StaleCache { lasts, .. }
             | Fault::PowerOff { lasts, .. }
@@ -118,6 +127,23 @@ impl Injector {
         };
         let injector = self.clone();
         self.endings.spawn(over.map(move |()| injector.end(fault, &pod_uid)));
+    }
+
+    async fn crash_after_writes(self: Arc<Self>, of: Component, one_in: u32) {
+        let (mut writes, mut repetitions) = (self.network.writes.subscribe(), BTreeMap::<_, u32>::new());
+        loop {
+            let Ok(request) = writes.recv().await else { continue };
+            let Request { sender, verb, resource, subresource, .. } = &*request;
+            if sender.component != of || matches!(resource.as_str(), "events" | "leases") {
+                continue;
+            }
+            let sort = (sender.clone(), *verb as u8, resource.clone(), subresource.clone());
+            let count = repetitions.entry(sort).or_default();
+            *count += 1;
+            if rand::random_ratio(1, one_in.max(1).saturating_mul(count.saturating_pow(2))) {
+                self.inject(&Fault::Crash { of, lasts: Span::millis(100) });
+            }
+        }
     }
 
     pub(super) async fn heal(&self) {
@@ -146,6 +172,9 @@ impl Injector {
             Fault::Crash { .. }
             | Fault::Partition { .. }
             | Fault::StaleCache { .. }
+            | Fault::Lag { .. }
+            | Fault::Flaky { .. }
+            | Fault::Fragile { .. }
             | Fault::Requests { .. } => {}
         }
     }

@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 use std::pin::pin;
+use std::sync::OnceLock;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
 use tokio::sync::mpsc;
@@ -62,6 +64,7 @@ impl Relay {
         // Each event with the time of its arrival. `None` is the end of the source.
         let mut under_way: VecDeque<(Instant, Option<T>)> = VecDeque::new();
         let (mut has_ended, mut has_lost_events, mut breaks_at) = (false, false, None);
+        let share = OnceLock::new();
         loop {
             let (mut is_cut, mut is_held) = (false, false);
             for fault in faults.borrow_and_update().iter() {
@@ -90,10 +93,26 @@ impl Relay {
                 },
                 event = source.next(), if !has_ended => {
                     has_ended = event.is_none();
-                    under_way.push_back((Instant::now() + self.latency.draw(), event));
+                    let lags = event.iter().map(|event| self.lag(&share, |resource| concerns(event, resource)));
+                    under_way.push_back((Instant::now() + self.latency.draw() + lags.sum::<Duration>(), event));
                 }
             }
         }
+    }
+
+    /// How late an event is. `share` is this watch's part of a lag that names no resource.
+    fn lag(&self, share: &OnceLock<f64>, concerns: impl Fn(&str) -> bool) -> Duration {
+        let draw = || if rand::random() { 0.0 } else { rand::random_range(0.2..1.0) };
+        let faults = self.conditions.subscribe();
+        let faults = faults.borrow();
+        let lags = faults.iter().filter_map(|fault| match fault {
+            Fault::Lag { of, resource, by, .. } if *of == self.receiver => match resource {
+                Some(resource) => concerns(resource).then_some(by.0),
+                None => Some(by.0.mul_f64(*share.get_or_init(draw))),
+            },
+            _ => None,
+        });
+        lags.max().unwrap_or_default()
     }
 }
 
@@ -106,8 +125,6 @@ async fn at(time: Option<Instant>) {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::script::Span;
 
@@ -139,6 +156,18 @@ mod tests {
             arrivals(stale(Recovery::Relist), 60).await,
             [vec![Ok("nodes")], vec![Err(Interruption::Expired)]]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lag_delays_the_events_of_its_resource() {
+        let lag = || Fault::Lag {
+            of: OF,
+            resource: Some("pods".into()),
+            by: Span::seconds(3),
+            lasts: Span::default(),
+        };
+        assert_eq!(arrivals(lag(), 2).await, [vec![Ok("nodes")], vec![Ok("pods"), Ok("leases")]]);
+        assert_eq!(arrivals(lag(), 4).await, [vec![Ok("nodes"), Ok("pods"), Ok("leases")], vec![]]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -11,17 +11,17 @@ use crate::actions::{Action, Propagation};
 use crate::script::{Fault, Setup, Span, Step, Target, Writes};
 
 /// After so much waiting, a script's waits are short: heartbeats make idle time cost CPU time.
-const WAITING_MAX: Duration = Duration::from_secs(15 * 60);
+const WAITING_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// The finalizer of a controller that does not exist.
 const FINALIZER: &str = "sim.example/hold";
 
 const PAUSES: &[Choice<fn(&mut Builder)>] = &[
-    ("no pause", 8, |_| {}),
-    ("pause for writes", 10, Builder::wait_for_writes),
-    ("pause for milliseconds", 6, |b| b.wait(Span::millis(b.dice.between(1..=900)))),
-    ("pause for a few seconds", 10, |b| b.wait_seconds(1..=5)),
-    ("pause for seconds", 8, |b| b.wait_seconds(5..=30)),
+    ("no pause", 12, |_| {}),
+    ("pause for writes", 20, Builder::wait_for_writes),
+    ("pause for milliseconds", 16, |b| b.wait(Span::millis(b.dice.between(1..=900)))),
+    ("pause for a few seconds", 24, |b| b.wait_seconds(1..=5)),
+    ("pause for seconds", 10, |b| b.wait_seconds(5..=30)),
     ("pause past the node grace period", 2, |b| b.wait_seconds(55..=130)),
     ("pause past the default toleration", 1, |b| b.wait_seconds(360..=420)),
 ];
@@ -48,15 +48,7 @@ impl Builder {
     }
 
     pub(super) fn act(&mut self, action: Action) {
-        self.affected = affected_by(match &action {
-            Action::Create(manifest) => manifest["kind"].as_str().unwrap_or_default(),
-            Action::Patch { target, .. }
-            | Action::Delete { target, .. }
-            | Action::RollBack { target, .. }
-            | Action::Restart(target) => &target.kind,
-            Action::Evict(_) | Action::Drain(_) => "PodDisruptionBudget",
-            Action::Cordon(_) | Action::Uncordon(_) | Action::Taint { .. } | Action::Untaint { .. } => "Node",
-        });
+        self.affected = affected_by(subject(&action));
         self.steps.push(Step::Do(action));
     }
 
@@ -147,6 +139,13 @@ impl Builder {
         self.steps.push(Step::WaitFor(Writes { writes, of }));
     }
 
+    /// Usually waits until a new workload has pods that the next moves can find.
+    pub(super) fn wait_for_pods(&mut self) {
+        if self.dice.chance(0.7) {
+            self.wait_seconds(1..=4);
+        }
+    }
+
     pub(super) fn wait_seconds(&mut self, range: RangeInclusive<u64>) {
         self.wait(Span::seconds(self.dice.between(range)));
     }
@@ -200,8 +199,21 @@ fn api_version(kind: &str) -> &'static str {
     }
 }
 
+/// The kind that an action concerns most.
+pub(super) fn subject(action: &Action) -> &str {
+    match action {
+        Action::Create(manifest) => manifest["kind"].as_str().unwrap_or_default(),
+        Action::Patch { target, .. }
+        | Action::Delete { target, .. }
+        | Action::RollBack { target, .. }
+        | Action::Restart(target) => &target.kind,
+        Action::Evict(_) | Action::Drain(_) => "PodDisruptionBudget",
+        Action::Cordon(_) | Action::Uncordon(_) | Action::Taint { .. } | Action::Untaint { .. } => "Node",
+    }
+}
+
 /// The resources that controllers read and write after a change to an object of this kind.
-fn affected_by(kind: &str) -> &'static [&'static str] {
+pub(super) fn affected_by(kind: &str) -> &'static [&'static str] {
     match kind {
         "Deployment" => &["deployments", "replicasets", "replicasets", "pods"],
         "ReplicaSet" => &["replicasets", "pods"],

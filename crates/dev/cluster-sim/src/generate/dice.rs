@@ -27,7 +27,7 @@ pub(super) struct Dice {
 impl Dice {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let density = rng.random_range(0.3..0.8);
+        let density = rng.random_range(0.45..0.9);
         Self { rng: RefCell::new(rng), density, swarm: RefCell::default() }
     }
 

@@ -12,6 +12,15 @@ use crate::world::{Component, Verb};
 
 const PATTERNS: &[Move] = &[
     ("crash between writes", 8, crash_between_writes),
+    ("repeated crashes", 3, |b, w| {
+        topics::play(b, w);
+        let of = Component::ControllerManager(any_server(b));
+        for _ in 0..b.dice.between(2..=4) {
+            b.wait_for_writes();
+            crash(b, of, Span::default());
+        }
+    }),
+    ("slow commits", 3, slow_commits),
     ("stale view", 8, |b, w| stale_view(b, w, two_moves, Recovery::CatchUp)),
     ("missed events", 4, |b, w| stale_view(b, w, two_moves, Recovery::Relist)),
     ("missed recreation", 4, |b, w| {
@@ -28,7 +37,7 @@ const PATTERNS: &[Move] = &[
     ("request of a dead process", 3, late_request),
     ("API server outage", 2, outage),
     ("restore", 2, restore),
-    ("node outage", 6, node_outage),
+    ("node outage", 8, node_outage),
     ("failing sandboxes", 1, |b, w| {
         b.fault(Fault::FailSandboxes { node: b.any_node(), lasts: seconds(b, &[5, 30, 120]) });
         topics::play(b, w);
@@ -50,13 +59,19 @@ fn seconds(b: &Builder, candidates: &[u64]) -> Span {
     Span::seconds(b.dice.pick(candidates))
 }
 
-fn any_server(b: &Builder) -> u8 {
-    b.dice.between(0..=b.setup.servers - 1)
+/// Usually the first, whose components lead until they fail.
+pub(super) fn any_server(b: &Builder) -> u8 {
+    if b.dice.chance(0.5) { 0 } else { b.dice.between(0..=b.setup.servers - 1) }
 }
 
 /// One of the affected resources, and a component that acts on it.
 fn aim(b: &Builder) -> (Component, &'static str) {
     let resource = b.dice.pick(b.affected);
+    (actor(b, resource), resource)
+}
+
+/// A component that acts on a resource.
+pub(super) fn actor(b: &Builder, resource: &str) -> Component {
     let server = any_server(b);
     let others: &[Component] = match resource {
         "pods" | "nodes" => &[Component::Scheduler(server), Component::Kubelet(b.any_node())],
@@ -70,7 +85,43 @@ fn aim(b: &Builder) -> (Component, &'static str) {
         _ => &[],
     };
     let is_other = !others.is_empty() && b.dice.chance(0.35);
-    (if is_other { b.dice.pick(others) } else { Component::ControllerManager(server) }, resource)
+    if is_other { b.dice.pick(others) } else { Component::ControllerManager(server) }
+}
+
+/// Lets the caches of a process that starts fill in any order, or one of them last.
+pub(super) fn slow_lists(b: &Builder, of: Component, lasts: Span) -> Fault {
+    let resource = b.dice.pick(&[None, Some("pods"), Some(b.dice.pick(b.affected))]);
+    let one_in = if resource.is_some() { 1 } else { 2 };
+    let matching = RequestFilter { resource: resource.map(str::to_owned), verb: Some(Verb::List) };
+    Fault::Flaky { of, matching, one_in, effect: Effect::DelayRequest(seconds(b, &[1, 1, 3])), lasts }
+}
+
+/// Hits the controllers when they react to something that a timer tells them.
+fn disturb_reaction(b: &mut Builder, lasts: Span) {
+    let (of, matching) = (Component::ControllerManager(any_server(b)), RequestFilter::default());
+    let effect = b.dice.pick(&[Effect::Error, Effect::LoseResponse]);
+    b.fault(b.dice.pick(&[
+        Fault::Fragile { of, one_in: 2, lasts },
+        Fault::Flaky { of, matching, one_in: 3, effect, lasts },
+    ]));
+}
+
+fn crash(b: &mut Builder, of: Component, lasts: Span) {
+    if !matches!(of, Component::ApiServer(_)) && b.dice.chance(0.6) {
+        b.fault(slow_lists(b, of, Span::seconds(lasts.0.as_secs() + 2)));
+    }
+    b.fault(Fault::Crash { of, lasts });
+}
+
+/// A move overtakes the writes that the one before it has caused, after they were admitted.
+fn slow_commits(b: &mut Builder, w: &mut Workload) {
+    before(b, w, two_moves, |b| Fault::Flaky {
+        of: Component::ControllerManager(any_server(b)),
+        matching: RequestFilter { resource: None, verb: b.dice.pick(&[None, Some(Verb::Create)]) },
+        one_in: b.dice.between(1..=2),
+        effect: Effect::DelayCommit(seconds(b, &[2, 3])),
+        lasts: Span::seconds(10),
+    });
 }
 
 /// Makes a move, and inserts a fault before it.
@@ -92,10 +143,7 @@ fn crash_between_writes(b: &mut Builder, w: &mut Workload) {
     b.wait_for_writes();
     let of = aim(b).0;
     let is_server = matches!(of, Component::ApiServer(_));
-    b.fault(Fault::Crash {
-        of,
-        lasts: if is_server { Span::seconds(1) } else { seconds(b, &[0, 1, 1, 5, 20]) },
-    });
+    crash(b, of, if is_server { Span::seconds(1) } else { seconds(b, &[0, 1, 1, 5, 20]) });
     if is_server {
         b.wait_seconds(2..=5);
     }
@@ -216,7 +264,7 @@ fn restore(b: &mut Builder, w: &mut Workload) {
 
 /// A node is away: briefly, past the grace period, or past the default toleration.
 fn node_outage(b: &mut Builder, w: &mut Workload) {
-    let (node, lasts) = (b.any_node(), seconds(b, &[2, 20, 70, 70, 130, 420]));
+    let (node, lasts) = (b.any_node(), seconds(b, &[2, 20, 70, 130, 130, 180, 420]));
     let of = Component::Kubelet(node);
     b.fault(b.dice.pick(&[
         Fault::PowerOff { node, lasts },
@@ -225,12 +273,15 @@ fn node_outage(b: &mut Builder, w: &mut Workload) {
         Fault::Crash { of, lasts },
     ]));
     let is_off = matches!(b.steps.last(), Some(Step::Fault(Fault::PowerOff { .. })));
+    if b.dice.chance(0.5) {
+        disturb_reaction(b, lasts.min(Span::seconds(65)));
+    }
     // The script must last, since its end also ends the fault.
     let length = lasts.0.as_secs();
     if b.dice.chance(0.5) {
         topics::play(b, w);
     }
-    b.wait_seconds(length / 2..=length);
+    b.wait_seconds(length * 2 / 3..=length);
     match b.dice.between(0..=5) {
         0 => nodes::delete(b, node),
         1 if is_off => {

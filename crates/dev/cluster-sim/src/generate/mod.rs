@@ -2,15 +2,19 @@
 //!
 //! A script that may contain everything rarely goes deep into anything: its deletions undo its rollouts, and its
 //! rollouts hide what its deletions left behind. So each seed enables only a [subset](dice) of the kinds, fields, moves
-//! and faults, and spends its steps on one to three [workloads](workload) and as many [topics](topics).
+//! and faults, and spends its steps on one to three [workloads](workload) and a few [topics](topics).
 //!
 //! A move is one line of a table: a name for the swarm, a weight, and a function that appends steps. The generator
 //! does not know what the cluster does with them, so a few actions will be refused, but each manifest is valid.
+//!
+//! A script has up to four episodes, since the start and the quiet end of a cluster are a fixed cost. Besides the
+//! [faults] that aim at one move, most episodes have a [climate] that disturbs all of them.
 //!
 //! Most scripts end by undoing what blocks progress, which tests liveness. The others leave workloads that cannot run,
 //! which tests that their work is bounded.
 
 mod builder;
+mod climate;
 mod cronjob;
 mod daemonset;
 mod deployment;
@@ -51,12 +55,20 @@ const PROFILES: &[Choice<&Profile>] = &[
 pub fn script(seed: u64) -> Script {
     let dice = Dice::new(seed);
     let setup = setup(&dice);
-    let fault_rate = dice.pick(&[0.0, 0.2, 0.5]);
-    let b = &mut Builder::new(dice, setup, fault_rate > 0.0);
+    let has_faults = dice.chance(0.85);
+    let fault_rate = if has_faults { dice.pick(&[0.0, 0.1, 0.2, 0.4]) } else { 0.0 };
+    let climate_rate = if !has_faults {
+        0.0
+    } else if fault_rate > 0.0 {
+        0.7
+    } else {
+        1.0
+    };
+    let b = &mut Builder::new(dice, setup, has_faults);
     topics::select(&b.dice);
 
     let mut workloads = Vec::new();
-    for name in &["a", "b", "c"][..b.dice.pick(&[1, 1, 1, 2, 2, 3])] {
+    for name in &["a", "b", "c"][..b.dice.pick(&[1, 1, 2, 2, 2, 3])] {
         let profile = b.dice.choose(PROFILES);
         let mut workload = Workload::new(b, profile, name);
         workload.create(b);
@@ -65,17 +77,17 @@ pub fn script(seed: u64) -> Script {
     // Half of the scripts start from a steady state.
     if b.dice.chance(0.5) {
         b.wait_seconds(5..=30);
+    } else {
+        b.wait_for_pods();
     }
 
-    let length = b.steps.len() + b.dice.between(6..=45);
-    let mut current = 0;
-    while b.steps.len() < length {
-        if b.dice.chance(0.25) {
-            current = b.dice.between(0..=workloads.len() - 1);
+    let mut start = 0;
+    for _ in 0..b.dice.between(1..=4) {
+        episode(b, &mut workloads, fault_rate);
+        if b.dice.chance(climate_rate) {
+            climate::cover(b, start);
         }
-        let play = if b.dice.chance(fault_rate) { faults::play } else { topics::play };
-        play(b, &mut workloads[current]);
-        b.pause();
+        start = b.steps.len();
     }
 
     let undo_rate = b.dice.pick(&[1.0, 1.0, 1.0, 1.0, 0.5, 0.0]);
@@ -87,6 +99,20 @@ pub fn script(seed: u64) -> Script {
         }
     }
     Script { seed, setup: b.setup.clone(), steps: std::mem::take(&mut b.steps) }
+}
+
+/// Appends moves that mostly stay with one workload.
+fn episode(b: &mut Builder, workloads: &mut [Workload], fault_rate: f64) {
+    let length = b.steps.len() + b.dice.between(12..=30);
+    let mut current = b.dice.between(0..=workloads.len() - 1);
+    while b.steps.len() < length {
+        if b.dice.chance(0.2) {
+            current = b.dice.between(0..=workloads.len() - 1);
+        }
+        let play = if b.dice.chance(fault_rate) { faults::play } else { topics::play_some };
+        play(b, &mut workloads[current]);
+        b.pause();
+    }
 }
 
 fn setup(dice: &Dice) -> Setup {
@@ -118,14 +144,14 @@ mod tests {
         for first in scripts() {
             assert_eq!(first, script(first.seed));
             assert_eq!(first, serde_json::from_value(serde_json::json!(first)).unwrap());
-            assert!((7..=100).contains(&first.steps.len()), "seed {}", first.seed);
+            assert!((12..=300).contains(&first.steps.len()), "seed {}", first.seed);
         }
     }
 
     #[test]
-    fn about_a_third_of_the_scripts_have_no_faults() {
+    fn some_scripts_have_no_faults() {
         let has_faults = |script: &Script| script.steps.iter().any(|step| matches!(step, Step::Fault(_)));
-        assert!((170..270).contains(&scripts().filter(|script| !has_faults(script)).count()));
+        assert!((60..130).contains(&scripts().filter(|script| !has_faults(script)).count()));
     }
 
     #[test]

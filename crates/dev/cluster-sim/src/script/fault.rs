@@ -24,6 +24,27 @@ pub enum Fault {
         #[serde(default, skip_serializing_if = "is_default")]
         then: Recovery,
     },
+    /// The events of a resource reach the process so much later. Without a resource, each watch has a lag of its own, up
+    /// to that. Then any two caches can be out of step, also two of one resource.
+    Lag {
+        of: Component,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        resource: Option<String>,
+        by: Span,
+        lasts: Span,
+    },
+    /// One in so many matching requests of the process suffers an effect. Each is reported as a [`Fault::Requests`].
+    Flaky {
+        of: Component,
+        #[serde(default, skip_serializing_if = "is_default")]
+        matching: RequestFilter,
+        one_in: u32,
+        effect: Effect,
+        lasts: Span,
+    },
+    /// The process crashes right after some of its writes, each reported as a [`Fault::Crash`]. The chance is one in so
+    /// many for the first write of a sort, and falls with each repetition, so that rare writes get their share.
+    Fragile { of: Component, one_in: u32, lasts: Span },
     /// The next `count` matching requests of the process suffer an effect.
     Requests {
         of: Component,
@@ -81,6 +102,8 @@ pub enum Effect {
     LoseResponse,
     /// It is executed late, also if its sender has crashed meanwhile.
     DelayRequest(Span),
+    /// It is admitted, and reaches the store late.
+    DelayCommit(Span),
     /// It is executed, and the response comes late.
     DelayResponse(Span),
 }

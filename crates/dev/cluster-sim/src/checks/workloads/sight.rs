@@ -17,6 +17,9 @@ use crate::world::{Component, Verb, Version, World, Write, describe};
 /// A controller waits five minutes for its cache to show its own writes, and then acts without them.
 const PATIENCE: Duration = Duration::from_secs(290);
 
+/// A lag from which the caches of a new leader may lack the last writes of the old one.
+const TAKEOVER: Duration = Duration::from_secs(5);
+
 /// Why a state does not justify a write: the rule, and the reason.
 pub(super) type Objection = (&'static str, String);
 
@@ -222,7 +225,16 @@ fn controllers_remember(world: &World) -> bool {
     let (mut is_stale, mut has_restarted) = (false, false);
     for fault in world.history.faults() {
         match fault {
-            Fault::StaleCache { of, .. } if matters(of) => is_stale = true,
+            Fault::StaleCache { of, .. } | Fault::Lag { of: of @ Component::ApiServer(_), .. }
+                if matters(of) =>
+            {
+                is_stale = true;
+            }
+            // A slow list hides no outcome, and is current when it arrives.
+            Fault::Requests { matching, effect: Effect::DelayRequest(_), .. }
+                if matching.verb == Some(Verb::List) => {}
+            // A new process lists, but a new leader has only its watches.
+            Fault::Lag { of, by, .. } if matters(of) => is_stale |= by.0 >= TAKEOVER,
             Fault::Crash { of: Component::ControllerManager(_), .. } => has_restarted = true,
             Fault::Requests { of, matching, effect: Effect::Conflict | Effect::Error, .. } if matters(of) => {
                 has_restarted |= matching.resource.as_deref() == Some("leases");

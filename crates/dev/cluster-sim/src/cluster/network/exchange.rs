@@ -1,5 +1,6 @@
 //! The way of one request to an API server, and of its response back.
 
+use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
@@ -16,10 +17,12 @@ use isopod_apiserver::{Body, BoxError};
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
+use super::flakes::Flake;
+use super::traps::Caught;
 use super::{Network, Server};
 use crate::cluster::relay::{Interruption, Relay};
-use crate::cluster::store::CAUSE;
-use crate::script::Effect;
+use crate::cluster::store::{CAUSE, STALL};
+use crate::script::{Effect, Span};
 use crate::world::{Component, Occurrence, Request, Sender, Verb};
 
 type Response = http::Response<Body>;
@@ -80,10 +83,13 @@ impl Caller {
         let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
         let request = Arc::new(describe(self.sender.clone(), &info));
         let can_conflict = || requires_version(request.verb, &parts, &body);
-        let caught = self.network.traps.catch(&request, Component::ApiServer(server.number), can_conflict);
-        let effect = caught.as_ref().map(|caught| caught.effect);
-        if let (Some(caught), Some(Effect::DelayRequest(time))) = (&caught, effect) {
-            caught.delay(time).await;
+        let serving = Component::ApiServer(server.number);
+        let caught = self.network.traps.catch(&request, serving, can_conflict);
+        let flake =
+            caught.is_none().then(|| Flake::draw(&self.network, &request, serving, can_conflict)).flatten();
+        let effect = caught.as_ref().map(|caught| caught.effect).or(flake.as_ref().map(|flake| flake.effect));
+        if let Some(Effect::DelayRequest(time)) = effect {
+            delay(caught.as_ref(), time).await;
         }
         let RequestInfo { group, resource, namespace, name, .. } = &info;
         let response = match effect {
@@ -95,11 +101,16 @@ impl Caller {
             _ => {
                 let handled = Service::new(server.api.clone())
                     .oneshot(http::Request::from_parts(parts, Full::new(body)));
+                let stall = if let Some(Effect::DelayCommit(time)) = effect { Some(time.0) } else { None };
+                let handled = STALL.scope(Cell::new(stall), handled);
                 let Ok(response) = CAUSE.scope(request.clone(), handled).await;
                 response
             }
         };
         let (head, body) = response.into_parts();
+        if request.verb.is_write() && head.status.is_success() {
+            let _ = self.network.writes.send(request.clone());
+        }
         let body = if request.verb == Verb::Watch && head.status.is_success() {
             self.clone().events(server, info.resource, body)
         } else {
@@ -108,8 +119,8 @@ impl Caller {
             }
             Body::full(body.collect().await.ok()?.to_bytes())
         };
-        if let (Some(caught), Some(Effect::DelayResponse(time))) = (&caught, effect) {
-            caught.delay(time).await;
+        if let Some(Effect::DelayResponse(time)) = effect {
+            delay(caught.as_ref(), time).await;
         }
         (effect != Some(Effect::LoseResponse)).then(|| Response::from_parts(head, body))
     }
@@ -139,6 +150,13 @@ impl Caller {
             caller.stop_if_killed().await;
             Some((chunk?, (caller, chunks)))
         }))
+    }
+}
+
+async fn delay(caught: Option<&Caught>, time: Span) {
+    match caught {
+        Some(caught) => caught.delay(time).await,
+        None => tokio::time::sleep(time.0).await,
     }
 }
 

@@ -4,6 +4,7 @@
 //! authorization, flow control and admission under the sender's identity.
 
 mod exchange;
+mod flakes;
 mod traps;
 
 use std::collections::BTreeMap;
@@ -13,13 +14,14 @@ use isopod_api::identity::UserInfo;
 use isopod_apiserver::ApiServer;
 use isopod_client::in_process::{in_process, sharing};
 use parking_lot::Mutex;
+use tokio::sync::broadcast;
 use tokio_util::sync::CancellationToken;
 
 use super::conditions::{Conditions, Latency};
 use super::store::Store;
 use crate::observer::Observer;
 use crate::script::{Setup, Transport};
-use crate::world::{Component, Sender};
+use crate::world::{Component, Request, Sender};
 use exchange::Caller;
 use traps::Traps;
 
@@ -31,6 +33,8 @@ pub struct Network {
     pub(super) store: Arc<Store>,
     pub(super) observer: Observer,
     pub(super) latency: Latency,
+    /// Each write request that has succeeded, before its sender learns of that.
+    pub(super) writes: broadcast::Sender<Arc<Request>>,
     /// How many API servers exist.
     pub(super) server_count: u8,
     transport: Transport,
@@ -63,6 +67,7 @@ impl Network {
             store: Store::start(observer.clone()),
             observer,
             latency: Latency(setup.latency.0),
+            writes: broadcast::Sender::new(64),
             server_count: setup.servers.max(1),
             transport: setup.transport,
             servers: Arc::default(),

@@ -37,7 +37,7 @@ struct Trap {
 #[derive(Default)]
 pub(in crate::cluster) struct Traps(Mutex<Vec<Trap>>);
 
-fn selects(filter: &RequestFilter, request: &Request) -> bool {
+pub(super) fn selects(filter: &RequestFilter, request: &Request) -> bool {
     let has_resource = match &filter.resource {
         Some(path) => path.split_once('/').unwrap_or((path, "")) == (&request.resource, &request.subresource),
         None => !matches!(&*request.resource, "events" | "leases"),

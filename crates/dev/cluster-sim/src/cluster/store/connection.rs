@@ -1,5 +1,6 @@
 //! The connection of one life of an API server to the store.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -14,7 +15,7 @@ use isopod_kv::{
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::Store;
+use super::{STALL, Store};
 use crate::cluster::conditions::{Conditions, Latency};
 use crate::cluster::relay::{Interruption, Relay};
 use crate::world::Component;
@@ -139,6 +140,9 @@ impl isopod_kv::Store for Connection {
     }
 
     async fn txn(&self, request: TxnRequest) -> Result<TxnResponse, Error> {
+        if let Ok(Some(time)) = STALL.try_with(Cell::take) {
+            tokio::time::sleep(time).await;
+        }
         self.call(|store| validate_txn(&request, MAX_TXN_OPS).and_then(|_| commit!(store, Txn, request)))
             .await
     }

@@ -5,6 +5,7 @@
 mod catalog;
 mod connection;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,6 +34,8 @@ const ALL: Bytes = Bytes::from_static(&[0]);
 tokio::task_local! {
     /// The request that the current task serves. An API server writes on the task of the request.
     pub(super) static CAUSE: Arc<Request>;
+    /// How long the first transaction of that request is held up.
+    pub(super) static STALL: Cell<Option<Duration>>;
 }
 
 /// The store.
