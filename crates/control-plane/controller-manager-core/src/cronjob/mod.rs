@@ -79,6 +79,15 @@ fn with_status(cron: &CronJob, status: CronJobStatus) -> Action {
     Action::update_status(&copy).tolerating(Tolerate { not_found: true, ..Tolerate::default() })
 }
 
+fn job_name(cron: &CronJob, at: Timestamp) -> String {
+    format!("{}-{}", cron.name(), at.as_second() / 60)
+}
+
+/// The time for which the controller created a Job; `None` for one that a user created or copied.
+fn scheduled_at(cron: &CronJob, job: &Job) -> Option<Timestamp> {
+    job.annotations().get(SCHEDULED_AT)?.parse().ok().filter(|at| job.name() == job_name(cron, *at))
+}
+
 /// Updates the list of active Jobs and the last successful time.
 fn follow(cron: &CronJob, jobs: &[Arc<Job>], status: &mut CronJobStatus, plan: &mut Plan) {
     let about = || reference(cron);
@@ -87,6 +96,12 @@ fn follow(cron: &CronJob, jobs: &[Arc<Job>], status: &mut CronJobStatus, plan: &
         let place = active.iter().position(|entry| entry.uid() == job.uid());
         let end = finished(job);
         match (place, end) {
+            // Created by a pass whose status update was lost. Unlisted, it would escape the concurrency policy.
+            (None, None) if !job.deleting() && scheduled_at(cron, job).is_some() => {
+                active.push(reference(job.as_ref()));
+                let last = status.last_schedule_time().get().max(scheduled_at(cron, job));
+                status.set(CronJobStatus::LAST_SCHEDULE_TIME, last);
+            }
             (None, None) => {
                 let text = format!("Saw a job that the controller did not create or forgot: {}", job.name());
                 plan.note(Event::warning(about(), "UnexpectedJob", text));
@@ -198,9 +213,9 @@ fn schedule_next(
         plan.note(Event::warning(about(), "MissSchedule", text));
         return;
     }
-    let name = format!("{}-{}", cron.name(), at.as_second() / 60);
+    let name = job_name(cron, at);
     let active = status.active().to_vec();
-    if last == Some(at) || active.iter().any(|entry| entry.name() == name) {
+    if last >= Some(at) || active.iter().any(|entry| entry.name() == name) {
         return;
     }
     if let Some(existing) = jobs.iter().find(|job| job.name() == name) {

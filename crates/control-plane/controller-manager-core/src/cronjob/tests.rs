@@ -144,6 +144,22 @@ fn running_job_missing_from_the_status_is_listed_as_active_again() {
 }
 
 #[test]
+fn concurrency_policy_covers_an_unlisted_job_of_an_earlier_time_but_not_its_copy() {
+    for (policy, name, want) in [
+        ("Forbid", "c-29453770", &["c"][..]),
+        ("Replace", "c-29453770", &["c-29453770", "c-29453780"]),
+        ("Forbid", "copy", &["c-29453780"]),
+    ] {
+        let mut lost = job(name, None);
+        set_annotation(Arc::make_mut(&mut lost).metadata_mut(), SCHEDULED_AT, "2026-01-01T00:10:00Z");
+        let plan =
+            plan_at(&cron(json!({"concurrencyPolicy": policy}), json!({})), &[lost], "2026-01-01T00:20:01Z");
+        let written: Vec<_> = plan.actions().map(|action| action.write.target().name.as_str()).collect();
+        assert_eq!(written, want, "{policy} {name}");
+    }
+}
+
+#[test]
 fn a_job_that_could_not_be_replaced_stays_active() {
     let replace =
         cron(json!({"concurrencyPolicy": "Replace"}), json!({"active": [{"name": "old", "uid": "old"}]}));

@@ -25,9 +25,15 @@ pub(super) fn judge(cron: &CronJob, calm_since: Timestamp, world: &World, report
         );
     }
     let last = status.last_schedule_time().get();
-    // An older Job whose status update was lost is never listed, as upstream.
-    let latest = last.and_then(|at| jobs.iter().find(|job| job.name() == job_name(cron, at)));
-    if let Some(job) = latest.filter(|job| job::end(job).is_none() && !job.metadata().is_deleting()) {
+    // A Job that a user has started is not listed.
+    let is_scheduled = |job: &Job| {
+        let at = job.metadata().annotations().get("batch.kubernetes.io/cronjob-scheduled-timestamp");
+        at.and_then(|at| at.parse().ok()).or(last).is_some_and(|at| job.name() == job_name(cron, at))
+    };
+    for job in jobs
+        .iter()
+        .filter(|job| is_scheduled(job) && job::end(job).is_none() && !job.metadata().is_deleting())
+    {
         let is_listed = status.active().iter().any(|entry| entry.uid() == job.uid());
         report.require(is_listed, "lists-active-job", format_args!("does not list {}", job.name()));
     }
