@@ -239,6 +239,8 @@ impl Pass {
         let new_succeeded = self
             .pods
             .iter()
+            // A pod that was listed as failed while it terminated stays a failure, whatever its exit code.
+            .filter(|pod| !self.uncounted_failed.contains(pod.uid()))
             .filter(|pod| {
                 pods::phase(pod) == PodPhase::Succeeded && self.is_new_end(pod, &self.uncounted_succeeded)
             })
@@ -255,16 +257,19 @@ impl Pass {
             return;
         }
         self.previous_indexes = Indexes::parse(status.completed_indexes(), self.completions());
+        let old = Indexes::parse(status.failed_indexes().unwrap_or_default(), self.completions());
         let fresh: Vec<i64> = self
             .pods
             .iter()
             .filter(|pod| pods::phase(pod) == PodPhase::Succeeded && is_tracked(pod))
+            .filter(|pod| !self.uncounted_failed.contains(pod.uid()))
             .filter_map(|pod| self.valid_index(pod))
+            // The API server refuses a status in which an index has both failed and completed.
+            .filter(|index| !old.has(*index))
             .collect();
         self.succeeded_indexes = self.previous_indexes.with(fresh);
         self.succeeded = self.succeeded_indexes.total();
         if let Some(limit) = self.limit_per_index() {
-            let old = Indexes::parse(status.failed_indexes().unwrap_or_default(), self.completions());
             let fresh: Vec<i64> = self
                 .pods
                 .iter()
@@ -444,14 +449,14 @@ impl Pass {
     }
 }
 
-/// Removes the finalizer of a pod that no Job will count: its Job is gone or has finished. `job` is what the cache has
-/// under the name of the pod's controller.
+/// Removes the finalizer of a pod that no Job will count: its Job is gone or has finished, or another built-in
+/// workload has adopted it. `job` is what the cache has under the name of the pod's controller.
 pub fn release_orphan(pod: &Pod, job: Option<&Job>) -> Plan {
     let mut plan = Plan::nothing();
     if !is_tracked(pod) {
         return plan;
     }
-    let release = || track::remove_finalizer(pod);
+    let release = || track::remove_finalizer_if_unchanged(pod);
     match (pod.controller(), job.filter(|job| pod.controlled_by(job.uid()))) {
         (None, _) => plan.push(release()),
         (Some(_), Some(job)) if finished(job).is_some() && !is_managed_elsewhere(job) => plan.push(release()),
@@ -461,6 +466,8 @@ pub fn release_orphan(pod: &Pod, job: Option<&Job>) -> Plan {
                 Target { resource: Resource::of::<Job>(), name: owner.name().to_owned(), ..Target::of(pod) };
             plan.push(release().guarded(Guard { target, uid: owner.uid().to_owned(), gone: true }));
         }
+        // Any other controller may be a fork of this one that uses the same finalizer.
+        (Some(owner), None) if matches!(owner.api_version(), "v1" | "apps/v1") => plan.push(release()),
         _ => {}
     }
     plan

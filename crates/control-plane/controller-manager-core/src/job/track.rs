@@ -21,12 +21,24 @@ const UNCOUNTED_MAX: usize = 500;
 
 /// The patch that removes the tracking finalizer.
 pub(super) fn remove_finalizer(pod: &Pod) -> Action {
-    let body = json!({
+    finalizer_patch(pod, None)
+}
+
+/// The same for a pod that a Job may have adopted since, and would then never count. A conflict needs no retry, since
+/// the change that caused it queues the pod again.
+pub(super) fn remove_finalizer_if_unchanged(pod: &Pod) -> Action {
+    finalizer_patch(pod, Some(pod.metadata().resource_version()))
+}
+
+fn finalizer_patch(pod: &Pod, version: Option<&str>) -> Action {
+    let mut body = json!({
         "metadata": { "uid": pod.uid(), "$deleteFromPrimitiveList/finalizers": [TRACKING] },
     });
+    ObjectMeta::of_mut(&mut body["metadata"]).set(ObjectMeta::RESOURCE_VERSION, version);
     Action::patch(Target::of(pod), PatchKind::Strategic, body).tolerating(Tolerate {
         not_found: true,
         invalid: true,
+        conflict: version.is_some(),
         ..Tolerate::default()
     })
 }

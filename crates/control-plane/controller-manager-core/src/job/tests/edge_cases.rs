@@ -73,6 +73,44 @@ fn a_pod_is_released_only_if_the_api_server_lacks_its_job_too() {
 }
 
 #[test]
+fn a_pod_of_a_built_in_workload_is_released_unless_it_has_changed() {
+    for (api_version, kind, is_released) in [("apps/v1", "ReplicaSet", true), ("example/v1", "Job", false)] {
+        let owner =
+            json!({"apiVersion": api_version, "kind": kind, "name": "o", "uid": "o", "controller": true});
+        let metadata = json!({"resourceVersion": "7", "finalizers": [TRACKING], "ownerReferences": [owner]});
+        let plan = release_orphan(&Pod::from_json(json!({"metadata": metadata})), None);
+        assert_eq!(!plan.is_idle(), is_released, "{kind}");
+        for action in plan.actions() {
+            let Write::Patch { body, .. } = &action.write else { panic!("{action:?}") };
+            assert_eq!(body.value()["metadata"]["resourceVersion"], "7");
+        }
+    }
+}
+
+#[test]
+fn a_pod_that_is_listed_as_failed_and_then_exits_with_zero_is_no_success() {
+    for mode in ["NonIndexed", "Indexed"] {
+        let mut w = world(json!({"completionMode": mode}));
+        w.settle();
+        let name = w.pods[0].name().to_owned();
+        w.job.status_mut().set(JobStatus::UNCOUNTED_TERMINATED_PODS, json!({"failed": [name]}));
+        w.end(&name, "Succeeded", 0);
+        w.settle();
+        assert_eq!((w.status().succeeded(), w.status().failed(), w.outcome()), (0, 1, None), "{mode}");
+    }
+}
+
+#[test]
+fn a_failed_index_never_completes() {
+    let mut w = world(json!({"completionMode": "Indexed", "backoffLimitPerIndex": 0}));
+    w.settle();
+    w.job.status_mut().set(JobStatus::FAILED_INDEXES, "0");
+    w.end("j-0-0", "Succeeded", 0);
+    w.settle();
+    assert_eq!((w.status().completed_indexes(), w.outcome()), ("", Some("FailedIndexes")));
+}
+
+#[test]
 fn a_long_name_leaves_room_for_the_index() {
     let mut w = world(json!({"completionMode": "Indexed"}));
     w.job.metadata_mut().set(ObjectMeta::NAME, "j".repeat(60));

@@ -34,7 +34,11 @@ fn is_managed_elsewhere(job: &Job) -> bool {
 
 /// A pod keeps the tracking finalizer only while a Job may still count it.
 pub(super) fn judge_finalizer(pod: &Pod, world: &World, report: &mut Report<'_>) {
-    if !pod.metadata().finalizers().contains(FINALIZER) {
+    // Kubernetes leaves the finalizer to a controller that may be a fork of the Job controller.
+    let is_foreign = pod.metadata().controller().is_some_and(|owner| {
+        !matches!((owner.api_version(), owner.kind()), ("v1" | "apps/v1", _) | ("batch/v1", "Job"))
+    });
+    if is_foreign || !pod.metadata().finalizers().contains(FINALIZER) {
         return;
     }
     let job = world.objects.controller_of(pod.json()).filter(|owner| owner["kind"] == "Job").map(Job::of);

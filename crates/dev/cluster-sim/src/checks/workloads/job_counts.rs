@@ -157,7 +157,8 @@ impl Ledger {
             let has_finished = |pod: &Pod| is_terminal(pod) || (!is_active(pod) && success(job).is_none());
             let is_settled = index_of(pod).is_none_or(|index| {
                 Some(index) >= job.spec().completions()
-                    || (has_succeeded(pod) && completed_indexes(job).contains(&index))
+                    || (has_succeeded(pod)
+                        && (completed_indexes(job).contains(&index) || failed_indexes(job).contains(&index)))
             });
             seen.always(|pod| {
                 owns(job, pod) && has_finished(pod) && failure_action(job, pod) != Some("Ignore")
