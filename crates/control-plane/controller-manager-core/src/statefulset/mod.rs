@@ -42,7 +42,7 @@ pub use storage::{claim_names, uses_claim};
 pub struct View {
     /// Pods that the set controls, and the orphans that it may adopt.
     pub pods: Vec<Arc<Pod>>,
-    /// Claims of the namespace by name, as far as the set's pods may use them.
+    /// Claims of the namespace by name, as far as the set controls them or its pods may use them.
     pub claims: BTreeMap<String, Arc<PersistentVolumeClaim>>,
     /// Revisions that the set controls, and the orphans that it may adopt.
     pub revisions: Vec<Arc<ControllerRevision>>,
@@ -265,14 +265,14 @@ impl<'a> Pass<'a> {
             .err_event(self.failed("Delete", "FailedDelete", pod, ""))
     }
 
-    /// When all pods are of the update revision and ready, that is the current one.
+    /// When all pods are of the update revision and available, that is the current one.
     fn complete_rollout(&mut self) {
         let can_complete = self.is_rolling() || ON_DELETE_UPDATES_COMPLETE.is_on();
         let status = &mut self.status;
         let all = self.spec.replicas().unwrap_or(1);
         if can_complete
             && status.updated_replicas() == status.replicas()
-            && status.ready_replicas() == status.replicas()
+            && status.available_replicas() == status.replicas()
             && status.replicas() == all
         {
             status.set_or_omit(StatefulSetStatus::CURRENT_REPLICAS, all);

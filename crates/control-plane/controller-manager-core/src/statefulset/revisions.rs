@@ -45,7 +45,9 @@ pub(super) fn find(
             // Its revisions are being orphaned or deleted; a new one would be left behind.
             return None;
         }
-        let collisions = set.status().collision_count();
+        // The first status turns no count into 0. If that changed the hash, a revision that is deleted would return
+        // under another name, and restart every pod.
+        let collisions = set.status().collision_count().filter(|count| *count != 0);
         let new = history::make(set.as_ref(), spec.template(), highest + 1, collisions, HASH_LABEL);
         let mut collided = set.as_ref().clone();
         collided.status_mut().set(StatefulSetStatus::COLLISION_COUNT, collisions.unwrap_or(0) + 1);

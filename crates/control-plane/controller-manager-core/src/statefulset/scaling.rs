@@ -39,6 +39,13 @@ impl Batch {
 impl Pass<'_> {
     /// Scales the set. Returns whether the pass may go on to update pods.
     pub(super) fn scale(&self, plan: &mut Plan) -> bool {
+        // Unlike upstream, this comes first: no unready pod and no refused write may leave a claim to be deleted
+        // against the policy.
+        let releases = self.release_claims();
+        if !releases.is_empty() {
+            plan.steps.push(Step::All(releases));
+            return false;
+        }
         let (mut next, mut size) = (0, 1);
         while next < self.replicas.len() {
             let end = (next + size).min(self.replicas.len());
@@ -50,7 +57,6 @@ impl Pass<'_> {
             if !self.is_ordered() {
                 size = (2 * size).min(BATCH_MAX);
             } else if waits {
-                self.release_from(next, plan);
                 return false;
             }
             next = end;
@@ -65,24 +71,6 @@ impl Pass<'_> {
         }
         batch.add_to(plan);
         !self.shrink(plan) && self.is_rolling()
-    }
-
-    /// Unlike upstream, a replica that is waited for does not keep owners on its own and later claims that the policy
-    /// no longer asks for: the claims would be deleted with those owners.
-    fn release_from(&self, waiting: usize, plan: &mut Plan) {
-        // The claims of a pending pod were repaired already.
-        let done = self.replicas[waiting].as_ref().is_some_and(|pod| pods::phase(pod) == PodPhase::Pending);
-        let mut all = Vec::new();
-        for pod in self.replicas.iter().skip(waiting + usize::from(done)).flatten() {
-            let mut releases = self.release_claims(pod);
-            if let Some(last) = releases.last_mut() {
-                last.on_ok.push(self.succeeded("Update", "SuccessfulUpdate", pod));
-            }
-            all.extend(releases);
-        }
-        if !all.is_empty() {
-            plan.steps.push(Step::Regardless(all));
-        }
     }
 
     /// Reconciles one replica. Returns whether the `OrderedReady` policy must wait for it.

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::View;
 use isopod_api::view::apps::StatefulSet;
 use isopod_api::view::core::{PersistentVolumeClaim, Pod};
@@ -31,10 +31,13 @@ pub fn claim_names(set: &StatefulSet, pods: &[Arc<Pod>]) -> BTreeSet<String> {
 
 /// Whether a claim has the name of one of the set's claims.
 pub fn uses_claim(set: &StatefulSet, claim: &str) -> bool {
-    let ordinal = claim.rsplit_once('-').and_then(|(_, ordinal)| ordinal.parse::<i32>().ok()).map(i64::from);
-    ordinal.is_some_and(|ordinal| {
-        pod::claim_templates(set).iter().any(|template| pod::claim_name(set, template, ordinal) == claim)
-    })
+    claim_ordinal(set, claim).is_some()
+}
+
+fn claim_ordinal(set: &StatefulSet, claim: &str) -> Option<i64> {
+    let ordinal = claim.rsplit_once('-')?.1.parse::<i32>().ok()?.into();
+    let mut templates = pod::claim_templates(set).iter();
+    templates.any(|template| pod::claim_name(set, template, ordinal) == claim).then_some(ordinal)
 }
 
 /// Whether PVCs are deleted with the set, and with their pod on scale-down.
@@ -136,15 +139,31 @@ impl Pass<'_> {
         repaired.map(|claim| self.update_claim(pod, &claim)).collect()
     }
 
-    /// Those of a replica's repairs that remove an owner, and so may save a claim from deletion.
-    pub(super) fn release_claims(&self, pod: &Pod) -> Vec<Action> {
-        let release = |claim: &PersistentVolumeClaim| {
-            let new = owned_claim(self.set, pod, false, claim)?;
-            let removes =
-                claim.owners().iter().any(|old| new.owners().iter().all(|owner| owner.uid() != old.uid()));
-            removes.then(|| self.update_claim(pod, &new))
+    /// Updates of the claims that would be deleted with an owner although the policy retains them.
+    pub(super) fn release_claims(&self) -> Vec<Action> {
+        let owned = self.claims.values().filter(|claim| !claim.owners().is_empty());
+        owned.filter_map(|claim| self.release_claim(claim)).collect()
+    }
+
+    fn release_claim(&self, claim: &PersistentVolumeClaim) -> Option<Action> {
+        let (with_set, with_pod) = retention(self.set);
+        if with_set && claim.owners().iter().all(|owner| names(owner, self.set)) {
+            return None;
+        }
+        let name = format!("{}-{}", self.set.name(), claim_ordinal(self.set, claim.name())?);
+        let absent = Pod::named(self.set.namespace(), &name);
+        let present = self.pods().find(|pod| pod.name() == name);
+        let pod = present.map_or(&absent, Arc::as_ref);
+        let condemned = self.condemned.iter().any(|pod| pod.name() == name);
+        let is_obsolete = |owner: &OwnerReference| {
+            (names(owner, self.set) && !with_set) || (names(owner, pod) && !(with_pod && condemned))
         };
-        self.claims_of(pod).into_iter().filter_map(release).collect()
+        if !claim.owners().iter().any(is_obsolete) {
+            return None;
+        }
+        let mut update = self.update_claim(pod, &owned_claim(self.set, pod, condemned, claim)?);
+        update.on_ok.extend(present.map(|pod| self.succeeded("Update", "SuccessfulUpdate", pod)));
+        Some(update)
     }
 
     fn update_claim(&self, pod: &Pod, claim: &PersistentVolumeClaim) -> Action {

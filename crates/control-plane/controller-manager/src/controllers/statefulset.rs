@@ -7,6 +7,7 @@ use isopod_api::release::Gate;
 use isopod_api::view::apps::{ControllerRevision, StatefulSet};
 use isopod_api::view::core::{PersistentVolumeClaim, Pod};
 use isopod_client::ObjectKey;
+use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::statefulset::{View, claim_names, reconcile, uses_claim};
 
@@ -22,6 +23,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let revisions = context.informers.get::<ControllerRevision>();
     index_owners(&pods);
     index_owners(&revisions);
+    claims.add_index(BY_CONTROLLER_UID, controller_uid);
 
     let mut control = ControlLoop::new(context, "statefulset", "statefulset-controller");
     control.of_remembering(&sets);
@@ -46,9 +48,12 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             let decide = |revisions| {
                 let pods = candidates(&pods, set.as_ref());
                 pacing.urgent(&key, pods.len());
+                let controlled = claims.by_index(BY_CONTROLLER_UID, set.uid());
+                let controlled = controlled.into_iter().filter(|claim| claim.namespace() == set.namespace());
                 let claims: BTreeMap<_, _> = claim_names(&set, &pods)
                     .into_iter()
                     .filter_map(|name| Some((name.clone(), claims.find(set.namespace(), &name)?)))
+                    .chain(controlled.map(|claim| (claim.name().to_owned(), claim)))
                     .collect();
                 let max_unavailable = Gate::MaxUnavailableStatefulSet.is_on();
                 reconcile(&set, View { pods, claims, revisions, settled, max_unavailable }, context.now())

@@ -53,12 +53,52 @@ fn pvcs_are_released_while_a_pod_is_unready() {
     expect![[r#"
         all: update persistentvolumeclaims/data-db-0
           ok: SuccessfulUpdate Update Pod db-0 in StatefulSet db successful
-        regardless: update persistentvolumeclaims/data-db-1
+        all: update persistentvolumeclaims/data-db-1
           ok: SuccessfulUpdate Update Pod db-1 in StatefulSet db successful
-        regardless: update persistentvolumeclaims/data-db-2
+        all: update persistentvolumeclaims/data-db-2
           ok: SuccessfulUpdate Update Pod db-2 in StatefulSet db successful
     "#]]
     .assert_eq(&w.next());
+}
+
+#[test]
+fn pvcs_of_condemned_and_missing_pods_are_released_while_a_pod_is_unready() {
+    let mut w = with_claims("Delete", "Delete");
+    w.set.spec_mut().set(StatefulSetSpec::REPLICAS, 1);
+    let owner = controller_ref(&w.pods["db-1"]);
+    w.claim("data-db-1").metadata_mut().set(ObjectMeta::OWNER_REFERENCES, [owner]);
+    w.pods.remove("db-2");
+    w.make_unready("db-0");
+    assert_eq!(w.next(), "");
+    w.set_policy("Retain", "Retain");
+    w.plan().actions().for_each(|action| w.write(&action.write));
+    assert!(w.claims.values().all(|claim| claim.owners().is_empty()), "{}", w.log);
+}
+
+#[test]
+fn a_deleted_revision_returns_without_restarting_a_pod() {
+    let mut w = world(json!({}));
+    w.settle();
+    w.revisions.clear();
+    w.log.clear();
+    w.check(expect![""]);
+}
+
+#[test]
+fn an_update_completes_only_after_min_ready_seconds() {
+    let mut w = world(json!({"replicas": 1}));
+    w.settle();
+    w.update("v2");
+    // The revision is created, then the pod is deleted and created.
+    for _ in 0..3 {
+        w.plan().actions().for_each(|action| w.write(&action.write));
+    }
+    // The pod is ready for an hour.
+    for (seconds, is_done) in [(3601, false), (3600, true)] {
+        w.set.spec_mut().set(StatefulSetSpec::MIN_READY_SECONDS, seconds);
+        w.settle();
+        assert_eq!(w.set.status().current_revision() == w.set.status().update_revision(), is_done);
+    }
 }
 
 #[test]

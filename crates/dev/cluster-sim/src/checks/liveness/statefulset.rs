@@ -36,6 +36,7 @@ pub(super) fn judge(set: &StatefulSet, world: &World, report: &mut Report<'_>) {
     }
     let members = Members::new(set, world);
     members.judge_status(report);
+    members.judge_retained(report);
     if members.judge_slots(report) {
         if members.judge_condemned(report) && members.is_rolling() {
             members.judge_update(report);
@@ -129,7 +130,8 @@ impl<'w> Members<'w> {
             "status-updateRevision",
             "does not name a newest revision with its template",
         );
-        if self.is_rolling() && [status.replicas(), ready, updated] == [spec.replicas().unwrap_or(1); 3] {
+        let counts = [status.replicas(), status.available_replicas(), updated];
+        if self.is_rolling() && counts == [spec.replicas().unwrap_or(1); 3] {
             report.status("currentRevision", status.current_revision(), status.update_revision());
         }
         for pod in pods.iter().filter(|pod| is_right && has(pod, status.update_revision())) {
@@ -188,6 +190,26 @@ impl<'w> Members<'w> {
             }
         }
         true
+    }
+
+    /// A set that retains its claims owns none, whatever has become of their pods.
+    fn judge_retained(&self, report: &mut Report<'_>) {
+        let spec = self.set.spec();
+        if spec.persistent_volume_claim_retention_policy().when_deleted() == "Delete" {
+            return;
+        }
+        for claim in owner::dependents::<PersistentVolumeClaim>(self.set, self.world) {
+            let ordinal = claim.name().rsplit('-').next().and_then(|ordinal| ordinal.parse().ok());
+            let is_own =
+                ordinal.is_some_and(|at| self.claims(at).flatten().any(|it| it.uid() == claim.uid()));
+            // A claim that also refers to an earlier pod is left to the garbage collector.
+            let is_shared = claim.metadata().owner_references().len() > 1;
+            report.require(
+                !is_own || is_shared,
+                "claim-retention",
+                format_args!("still owns {}", claim.name()),
+            );
+        }
     }
 
     /// The retention policy works through the claims' owners, and the garbage collector does the rest.

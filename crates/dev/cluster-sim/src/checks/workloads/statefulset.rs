@@ -52,13 +52,16 @@ fn has_revision(sight: Sight<'_>, set: &StatefulSet, name: &str) -> bool {
     sight.forgetful().named(name).always(|it: &ControllerRevision| it.controller_uid() == Some(set.uid()))
 }
 
-/// The current revision advances only when no pod is left of it. Otherwise the partition would be lost.
+/// The current revision advances only when no pod is left of it, or the partition would be lost, and all are available.
 fn completion(write: &Write, sight: Sight<'_>, old: &StatefulSet, new: &StatefulSet) -> Verdict {
     let (was, is) = (old.status().current_revision(), new.status().current_revision());
     if was == is || !has_revision(sight, new, was) {
         return Ok(());
     }
-    let left = sight.forgetful().all::<Pod>().fewest(|pod| owns(new, pod) && revision_of(pod) == was);
+    let pods = sight.forgetful().all::<Pod>();
+    let down = pods.fewest(|pod| owns(new, pod) && !serves(pod, new.spec().min_ready_seconds(), sight.now()));
+    insist(write, down == 0, "statefulset-completes-early", || format!("{down} pods are unavailable"))?;
+    let left = pods.fewest(|pod| owns(new, pod) && revision_of(pod) == was);
     insist(write, left == 0, "statefulset-completes-early", || format!("{left} pods have the revision {was}"))
 }
 
