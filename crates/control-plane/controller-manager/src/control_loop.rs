@@ -200,6 +200,7 @@ impl ControlLoop {
         let expectations = self.expectations.clone();
         self.on(informer, move |queue, change| {
             let object = change.object();
+            observe::<O, K>(&expectations, change);
             if let Change::Updated { old, new } = change {
                 let (was, is) = (owner_key::<O, K>(old), owner_key::<O, K>(new));
                 if was != is
@@ -215,12 +216,6 @@ impl ControlLoop {
                 }
                 return;
             };
-            if matches!(change, Change::Added(_)) {
-                expectations.creation_observed(&key);
-            }
-            if object.deleting() || matches!(change, Change::Deleted(_)) {
-                expectations.deletion_observed(&key, object.uid());
-            }
             queue.add(key);
         });
     }
@@ -294,6 +289,28 @@ pub(crate) fn owner_key<O: Object, K: Object>(object: &K) -> Option<ObjectKey> {
     let (group, _) = split_api_version(owner.api_version());
     (owner.kind() == O::KIND_NAME && group == O::GROUP)
         .then(|| ObjectKey::new(object.namespace(), owner.name()))
+}
+
+/// Counts a change towards the expectations of the owner of kind `O`. After a relist, an update may stand for a
+/// deletion and the creation of another object with the same name.
+fn observe<O: Object, K: Object>(expectations: &Expectations<ObjectKey>, change: &Change<K>) {
+    let object = change.object();
+    let replaced = match change {
+        Change::Updated { old, new } if old.uid() != new.uid() => Some(old),
+        _ => None,
+    };
+    if let Some(old) = replaced
+        && let Some(key) = owner_key::<O, K>(old)
+    {
+        expectations.deletion_observed(&key, old.uid());
+    }
+    let Some(key) = owner_key::<O, K>(object) else { return };
+    if replaced.is_some() || matches!(change, Change::Added(_)) {
+        expectations.creation_observed(&key);
+    }
+    if object.deleting() || matches!(change, Change::Deleted(_)) {
+        expectations.deletion_observed(&key, object.uid());
+    }
 }
 
 enum Work {
@@ -442,6 +459,10 @@ impl Observer for Ledger<'_> {
 
 #[cfg(test)]
 mod tests {
+    use isopod_api::json;
+    use isopod_api::view::View as _;
+    use isopod_api::view::apps::{Deployment, ReplicaSet};
+
     use super::*;
 
     fn worker(work: Work) -> Worker {
@@ -483,6 +504,23 @@ mod tests {
     async fn unmet_expectation_expires_and_triggers_a_reconcile() {
         assert_eq!(passes(None, 0, Plan::nothing).await, [0]);
         assert_eq!(passes(None, 1, Plan::nothing).await, [0, 301]);
+    }
+
+    #[test]
+    fn a_replaced_object_counts_as_a_deletion_and_a_creation() {
+        let set = |uid: &str| {
+            let owner =
+                json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a", "controller": true});
+            Arc::new(ReplicaSet::from_json(
+                json!({"metadata": {"namespace": "d", "uid": uid, "ownerReferences": [owner]}}),
+            ))
+        };
+        let (expectations, key) = (Expectations::new(), ObjectKey::new("d", "a"));
+        expectations.expect(key.clone(), 1, ["first".to_owned()]);
+        for (uid, is_met) in [("first", false), ("second", true)] {
+            observe::<Deployment, _>(&expectations, &Change::Updated { old: set("first"), new: set(uid) });
+            assert_eq!(expectations.satisfied(&key), is_met);
+        }
     }
 
     #[tokio::test(start_paused = true)]
