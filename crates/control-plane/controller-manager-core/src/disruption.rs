@@ -57,6 +57,14 @@ pub enum ScaleError {
     Api(#[from] ApiError),
 }
 
+impl ScaleError {
+    /// Whether the budget can be computed without the workload of this pod. A terminating pod can outlive its
+    /// controller, such as a ReplicaSet beyond the history limit, and is then neither healthy nor expected.
+    pub fn is_harmless_for(&self, pod: &Pod) -> bool {
+        matches!(self, Self::NoController(_)) && pod.deleting()
+    }
+}
+
 /// Workloads by the UID of a pod's controller, or why one of them is unknown.
 pub type Workloads = Result<BTreeMap<String, Workload>, ScaleError>;
 
@@ -269,6 +277,15 @@ mod tests {
         assert_eq!(run(json!({"maxUnavailable": 1}), none), (3, 3, 0, "InsufficientPods".into()));
         let evicted = json!({"a": "1970-01-01T00:00:30Z"});
         assert_eq!(run(json!({"minAvailable": 2}), evicted), (2, 2, 0, "InsufficientPods".into()));
+    }
+
+    #[test]
+    fn only_a_terminating_pod_may_lack_its_controller() {
+        let terminating = Pod::from_json(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}));
+        let gone = ScaleError::NoController("p".into());
+        assert!(gone.is_harmless_for(&terminating));
+        assert!(!gone.is_harmless_for(&pod("p", true)));
+        assert!(!ScaleError::NotScalable("jobs.batch".into()).is_harmless_for(&terminating));
     }
 
     #[test]

@@ -64,15 +64,25 @@ impl Finder {
         client: &kube::Client,
     ) -> Result<(BTreeMap<String, Workload>, bool), ScaleError> {
         let (mut found, mut any_live) = (BTreeMap::new(), false);
+        let mut failures = BTreeMap::<&str, ScaleError>::new();
         for pod in pods {
             let Some(owner) = pod.controller().filter(|owner| !found.contains_key(owner.uid())) else {
                 continue;
             };
+            if failures.get(owner.uid()).is_some_and(|error| error.is_harmless_for(pod)) {
+                continue;
+            }
             let workload = match self.cached(pod.namespace(), owner) {
                 Some(workload) => workload,
                 None => {
                     any_live = true;
-                    self.live(pod, owner, client).await?
+                    match self.live(pod, owner, client).await {
+                        Err(error) if error.is_harmless_for(pod) => {
+                            failures.insert(owner.uid(), error);
+                            continue;
+                        }
+                        workload => workload?,
+                    }
                 }
             };
             found.insert(owner.uid().to_owned(), workload);
@@ -137,7 +147,8 @@ impl Finder {
     }
 }
 
-/// Scaling, orphaning or adopting a workload changes the expected pod count of its PDBs, even if no pod changes.
+/// Scaling, orphaning, adopting or deleting a workload changes the expected pod count of its PDBs, even if no pod
+/// changes.
 fn on_resize<K: Meta>(
     control: &mut ControlLoop,
     workloads: &Informer<K>,
@@ -145,10 +156,20 @@ fn on_resize<K: Meta>(
     replicas: fn(&K) -> Option<i64>,
 ) {
     control.on(workloads, move |queue, change| {
-        let Change::Updated { old, new } = change else { return };
-        if replicas(old) != replicas(new) || old.controller() != new.controller() {
-            for budget in
-                budgets.list_namespace(new.namespace()).iter().filter(|budget| needs_workloads(budget))
+        let is_resized = match change {
+            Change::Added(_) => false,
+            Change::Updated { old, new } => {
+                replicas(old) != replicas(new)
+                    || old.controller() != new.controller()
+                    || old.uid() != new.uid()
+            }
+            Change::Deleted(_) => true,
+        };
+        if is_resized {
+            for budget in budgets
+                .list_namespace(change.object().namespace())
+                .iter()
+                .filter(|budget| needs_workloads(budget))
             {
                 queue.add(ObjectKey::of(budget.as_ref()));
             }

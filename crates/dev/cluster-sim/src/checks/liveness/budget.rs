@@ -72,6 +72,13 @@ pub(super) fn judge(budget: &PodDisruptionBudget, world: &World, report: &mut Re
 fn total_scale(pods: &[&Pod], world: &World) -> Option<i64> {
     let mut scales = BTreeMap::new();
     for pod in pods.iter().filter(|pod| pod.controller_uid().is_some()) {
+        // A terminating pod that has outlived its workload is not expected back.
+        let had_scale = pod.metadata().controller().is_some_and(|owner| {
+            matches!(owner.kind(), "ReplicaSet" | "ReplicationController" | "StatefulSet")
+        });
+        if had_scale && pod.metadata().is_deleting() && world.objects.controller_of(pod.json()).is_none() {
+            continue;
+        }
         let mut workload = world.objects.controller_of(pod.json())?;
         if workload.metadata().controller().is_some_and(|above| above.kind() == "Deployment") {
             workload = world.objects.controller_of(workload)?;
