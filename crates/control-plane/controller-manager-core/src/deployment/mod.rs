@@ -183,9 +183,10 @@ impl Pass {
     }
 
     /// Turns what changed into writes.
-    fn finish(self, name_taken: bool) -> Plan {
+    fn finish(mut self, name_taken: bool) -> Plan {
         let mut plan = Plan::nothing();
         plan.requeue_after = self.requeue;
+        let creation = self.creation.take().map(|set| (set, self.without_creation()));
         for set in self.sets {
             if set.now != *set.original {
                 let mut action = Action::update(&set.now);
@@ -201,10 +202,16 @@ impl Pass {
             return plan;
         }
         let changed = self.deployment != *self.original;
-        match self.creation {
-            Some(set) => {
-                revisions::create(&mut plan, &self.original, self.deployment, set, name_taken, self.now)
-            }
+        match creation {
+            Some((set, refused)) => revisions::create(
+                &mut plan,
+                &self.original,
+                self.deployment,
+                refused,
+                set,
+                name_taken,
+                self.now,
+            ),
             // Not after a failed write: `observedGeneration` says that the ReplicaSets follow the spec.
             None if changed => plan.push(Action::update_status(&self.deployment)),
             None => {}

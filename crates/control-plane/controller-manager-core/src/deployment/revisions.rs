@@ -116,21 +116,19 @@ impl Pass {
             }
             let (name, number) =
                 (set.now.name().to_owned(), set.now.annotations().get(REVISION).map(str::to_owned));
-            // The status update that follows a creation may have failed. Upstream then keeps the last rollout's
-            // condition, and so never applies the deadline to a rollout that has no old pods left.
+            // A rollback creates no set, and the status update that follows a creation may have failed. Upstream then
+            // keeps the last rollout's condition: its timeout, or its success, to which no deadline applies.
             let progress = conditions::get(deployment.status(), conditions::PROGRESSING);
-            let is_unrecorded = !set.now.annotations().contains_key(REVISION_HISTORY)
-                && !deployment.spec().paused()
+            let is_unrecorded = !deployment.spec().paused()
                 && progress
                     .and_then(|c| c.field(DeploymentCondition::MESSAGE).get())
                     .is_some_and(|text| !text.contains(&name))
-                && deployment
-                    .annotations()
-                    .get(REVISION)
-                    .is_some_and(|known| Some(known) != number.as_deref());
+                && (deployment.annotations().get(REVISION) != number.as_deref()
+                    || progress.is_some_and(|c| c.reason() == conditions::NEW_SET_AVAILABLE));
+            let is_reused = set.now.annotations().contains_key(REVISION_HISTORY);
             let has_pods = set.status_replicas() > 0;
             self.set_revision(number);
-            let (reason, text) = match (is_unrecorded, has_pods) {
+            let (reason, text) = match (is_unrecorded && !is_reused, has_pods) {
                 (true, true) => ("ReplicaSetUpdated", format!("ReplicaSet \"{name}\" is progressing.")),
                 (true, false) => ("NewReplicaSetCreated", format!("Created new replica set \"{name}\"")),
                 (false, _) => ("FoundNewReplicaSet", format!("Found new replica set \"{name}\"")),
@@ -201,6 +199,10 @@ impl Pass {
         old.sort_by_key(|index| revision(&self.sets[*index].now));
         for index in old.into_iter().take(surplus) {
             let set = &self.sets[index];
+            // Recreate finds the pods that it must wait for through their ReplicaSet.
+            if self.has_running_pods(index) {
+                continue;
+            }
             let observed = set.now.status().observed_generation();
             if set.status_replicas() == 0 && set.replicas() == 0 && set.now.generation() <= observed {
                 self.deletions.push(Action::delete(&set.now));
@@ -214,6 +216,7 @@ pub(super) fn create(
     plan: &mut Plan,
     original: &Arc<Deployment>,
     deployment: Deployment,
+    refused: Deployment,
     set: ReplicaSet,
     name_taken: bool,
     now: Timestamp,
@@ -252,7 +255,8 @@ pub(super) fn create(
                 next.retry = true;
             }
             Some(Err(error)) if !error.namespace_terminating && !error.is_conflict() => {
-                next.steps.extend(report_failure(&original, &set, error, now).map(crate::plan::Step::One));
+                next.steps
+                    .extend(report_failure(&original, refused, &set, error, now).map(crate::plan::Step::One));
             }
             _ => {}
         }
@@ -262,18 +266,18 @@ pub(super) fn create(
 
 fn report_failure(
     original: &Arc<Deployment>,
+    mut copy: Deployment,
     set: &ReplicaSet,
     error: &ApiError,
     now: Timestamp,
 ) -> Option<Action> {
-    let spec = original.spec().if_set()?;
-    spec.progress_deadline_seconds().filter(|seconds| *seconds != i64::from(i32::MAX))?;
-    let mut copy = original.as_ref().clone();
-    let message = format!("Failed to create new replica set \"{}\": {error}", set.name());
-    let status = copy.status_mut();
-    conditions::set(
-        status,
-        conditions::condition(conditions::PROGRESSING, "False", "ReplicaSetCreateError", message, now),
-    );
+    if original.spec().progress_deadline_seconds().is_some_and(|seconds| seconds != i64::from(i32::MAX)) {
+        let message = format!("Failed to create new replica set \"{}\": {error}", set.name());
+        let status = copy.status_mut();
+        conditions::set(
+            status,
+            conditions::condition(conditions::PROGRESSING, "False", "ReplicaSetCreateError", message, now),
+        );
+    }
     (copy != **original).then(|| Action::update_status(&copy))
 }

@@ -128,13 +128,18 @@ impl Pass {
     }
 
     fn old_pods_running(&self) -> bool {
-        if self.olds().into_iter().any(|index| self.sets[index].status_replicas() > 0) {
-            return true;
-        }
-        let new_uid = self.new.map(|new| self.sets[new].now.uid().to_owned());
-        self.pods
-            .iter()
-            .filter(|(uid, _)| Some(*uid) != new_uid.as_ref())
-            .any(|(_, pods)| pods.iter().any(|pod| !pods::is_terminal(pod)))
+        self.pods_running_beside(self.new)
+    }
+
+    /// Whether any other ReplicaSet than `own` has pods that Recreate must wait for.
+    pub(super) fn pods_running_beside(&self, own: Option<usize>) -> bool {
+        let mut others = (0..self.sets.len()).filter(|index| Some(*index) != own);
+        others.any(|index| self.sets[index].status_replicas() > 0 || self.has_running_pods(index))
+    }
+
+    /// Terminating pods count. Pods are known only under the Recreate strategy.
+    pub(super) fn has_running_pods(&self, index: usize) -> bool {
+        let pods = self.pods.get(self.sets[index].now.uid());
+        pods.is_some_and(|pods| pods.iter().any(|pod| !pods::is_terminal(pod)))
     }
 }

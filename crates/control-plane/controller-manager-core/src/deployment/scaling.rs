@@ -87,6 +87,11 @@ impl Pass {
     pub(super) fn scale(&mut self) {
         let wanted = self.wanted();
         if let Some(index) = self.active_or_latest() {
+            // A pause must not let Recreate start one revision while another terminates.
+            if !self.is_rolling() && self.sets[index].replicas() == 0 && self.pods_running_beside(Some(index))
+            {
+                return;
+            }
             // Upstream also leaves an outdated `desired-replicas` annotation, which stalls the rollout.
             if self.sets[index].replicas() != wanted || self.is_scaling() {
                 self.scale_set(index, wanted);
@@ -99,7 +104,9 @@ impl Pass {
             }
             return;
         }
-        if self.is_rolling() {
+        // Recreate has several active sets after an adoption or a change of strategy. Upstream does not scale them,
+        // and so never gets past the scaling to the rollout.
+        if self.is_rolling() || self.is_scaling() {
             self.scale_in_proportion();
         }
     }
@@ -144,8 +151,28 @@ impl Pass {
         {
             first.1 = (first.1 + to_add - added).max(0);
         }
+        self.spare_available(&mut sizes);
         for (index, size) in sizes {
             self.scale_set(index, size);
+        }
+    }
+
+    /// Takes unavailable pods instead of available ones, as far as the proportions would break `maxUnavailable`.
+    fn spare_available(&self, sizes: &mut [(usize, i64)]) {
+        let available = |index: usize| self.sets[index].available().min(self.sets[index].replicas());
+        let sum = |of: fn(i64, i64) -> i64| -> i64 {
+            sizes.iter().map(|(index, size)| of(available(*index), *size)).sum()
+        };
+        let missing = self.wanted() - max_unavailable(&self.deployment) - sum(i64::min);
+        let removed = sum(|available, size| (available - size).max(0));
+        let unavailable = sum(|available, size| (size - available).max(0));
+        let moved = missing.min(removed).min(unavailable).max(0);
+        let (mut to_add, mut to_take) = (moved, moved);
+        for (index, size) in sizes {
+            let change = (available(*index) - *size).clamp(-to_take, to_add);
+            *size += change;
+            to_add -= change.max(0);
+            to_take += change.min(0);
         }
     }
 

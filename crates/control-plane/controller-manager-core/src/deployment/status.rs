@@ -57,6 +57,15 @@ impl Pass {
         self.store(status);
     }
 
+    /// The Deployment if its new ReplicaSet is refused: current counts, and no record of a new revision.
+    pub(super) fn without_creation(&mut self) -> Deployment {
+        let planned = std::mem::replace(&mut self.deployment, self.original.as_ref().clone());
+        let mut status = self.count();
+        self.copy_failure(&mut status);
+        self.store(status);
+        std::mem::replace(&mut self.deployment, planned)
+    }
+
     fn store(&mut self, status: DeploymentStatus) {
         // Absent and empty are the same on the wire; keep the original to avoid a no-op update.
         if !crate::template::semantically_equal(self.deployment.status(), &status) {
@@ -96,10 +105,13 @@ impl Pass {
             (None, None) => format!("Deployment \"{}\"", self.deployment.name()),
         };
         let now = self.now;
+        // Old pods have appeared beside a finished rollout's, and their replacement has a deadline too.
+        let restarts =
+            self.new.is_some() && current.as_ref().is_some_and(|c| c.reason() == NEW_SET_AVAILABLE);
         if self.complete(status) {
             let text = format!("{subject} has successfully progressed.");
             conditions::set(status, condition(PROGRESSING, "True", NEW_SET_AVAILABLE, text, now));
-        } else if self.progressing(status) {
+        } else if restarts || self.progressing(status) {
             let text = format!("{subject} is progressing.");
             let mut new = condition(PROGRESSING, "True", "ReplicaSetUpdated", text, now);
             if let Some(current) = current {

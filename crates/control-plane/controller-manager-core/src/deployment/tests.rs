@@ -1,6 +1,7 @@
 //! Tests of complete rollouts against a simulated ReplicaSet controller that converges immediately.
 
 mod edge_cases;
+mod interruptions;
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -210,7 +211,7 @@ fn rolling_update_and_undo_scale_replica_sets_and_record_revisions() {
     w.set_image("v1");
     w.check(expect![[r#"
         ScalingReplicaSet Scaled up replica set <v1> from 0 to 1
-        status replicas=3 updated=0 available=3 unavailable=1 NewReplicaSetAvailable Available=True
+        status replicas=3 updated=0 available=3 unavailable=1 FoundNewReplicaSet Available=True
         ScalingReplicaSet Scaled down replica set <v2> from 3 to 2
         status replicas=4 updated=1 available=4 unavailable=0 ReplicaSetUpdated Available=True
         ScalingReplicaSet Scaled up replica set <v1> from 1 to 2

@@ -10,6 +10,7 @@ use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_controller_manager_core::deployment::{View, reconcile, replica_set_name};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
+use isopod_controller_manager_core::pods::is_terminal;
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running, owner_key};
@@ -29,10 +30,20 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "deployment", "deployment-controller");
     control.of(&deployments);
     control.owns::<Deployment, ReplicaSet>(&sets, wake_adopters(&deployments));
+    // The budgets are sums over all sets, which a conflict on the one that is written does not protect.
+    control.remembers(&sets);
     let (owners, owned) = (deployments.store(), sets.store());
     control.on(&pods, move |queue, change| {
-        // Only pod deletions matter, and only to a Deployment that waits for them.
-        let Change::Deleted(pod) = change else { return };
+        // Only pods that end or leave their set matter, and only to a Deployment that waits for them.
+        let pod = match change {
+            Change::Deleted(pod) => pod,
+            Change::Updated { old, new }
+                if is_terminal(old) != is_terminal(new) || old.controller() != new.controller() =>
+            {
+                old
+            }
+            _ => return,
+        };
         let Some(set) = owner_key::<ReplicaSet, Pod>(pod).and_then(|key| owned.get(&key)) else { return };
         let Some(key) = owner_key::<Deployment, ReplicaSet>(&set) else { return };
         if owners.get(&key).is_some_and(|deployment| recreates(&deployment)) {
@@ -45,7 +56,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     Some(control.run(move |key, settled| {
         let Some(deployment) = deployments.get(key) else { return Plan::nothing() };
         if !settled {
-            // The informer requeues the key when it reports the new ReplicaSet.
+            // The informer requeues the key when it reports the written ReplicaSet.
             return Plan::nothing();
         }
         // Read first: a set of this Deployment that arrives meanwhile must not look like a collision.

@@ -39,12 +39,12 @@ pub(super) fn judge(deployment: &Deployment, world: &World, report: &mut Report<
         return;
     }
     if deployment.spec().paused() {
-        rollout.judge_paused(report);
+        rollout.judge_paused(world, report);
     } else if rollout.new.is_some() || !refusal::is_limited(deployment.namespace(), "replicasets", world) {
         rollout.judge_sizes(world, report);
         rollout.judge_progress(report);
     }
-    rollout.judge_revisions(report);
+    rollout.judge_revisions(world, report);
 }
 
 fn size(set: &ReplicaSet) -> i64 {
@@ -129,10 +129,17 @@ impl<'w> Rollout<'w> {
         report.status("Available", self.condition("Available").status(), truth);
     }
 
+    /// Whether Recreate is waiting for pods to end.
+    fn awaits_old_pods(&self, world: &World) -> bool {
+        !is_rolling(self.deployment)
+            && !self.old.iter().flat_map(|set| owner::dependents::<Pod>(*set, world)).all(is_terminal)
+    }
+
     /// A paused Deployment still scales.
-    fn judge_paused(&self, report: &mut Report<'_>) {
+    fn judge_paused(&self, world: &World, report: &mut Report<'_>) {
         let Self { total, wanted, .. } = *self;
-        if !self.sets.is_empty() && count(&self.sets, |set| size(set) > 0) <= 1 {
+        let is_waiting = total == 0 && self.awaits_old_pods(world);
+        if !self.sets.is_empty() && !is_waiting && count(&self.sets, |set| size(set) > 0) <= 1 {
             report.require(
                 total == wanted,
                 "scales-while-paused",
@@ -162,8 +169,7 @@ impl<'w> Rollout<'w> {
             return;
         }
         report.require(total == new, "recreate-scales-old", &sizes);
-        let mut old_pods = self.old.iter().flat_map(|set| owner::dependents::<Pod>(*set, world));
-        if old_pods.all(is_terminal) {
+        if !self.awaits_old_pods(world) {
             report.require(self.new.is_some() && new == wanted, "recreate-scales-new", &sizes);
         }
     }
@@ -184,9 +190,10 @@ impl<'w> Rollout<'w> {
             ("ProgressDeadlineExceeded", _) => report.status("Progressing", progress.status(), "False"),
             // Scaling, or the loss of a pod, starts no rollout and so has no deadline.
             ("NewReplicaSetAvailable", _) => report.require(
-                status.replicas() == status.updated_replicas(),
+                status.replicas() == status.updated_replicas()
+                    && self.new.is_none_or(|new| progress.message().contains(new.name())),
                 "rollout-reported-complete",
-                "reports NewReplicaSetAvailable while it has old pods",
+                "reports NewReplicaSetAvailable while it has old pods, or for another ReplicaSet",
             ),
             (_, Some(at)) => report.due_at(
                 after(at, deadline + 2),
@@ -200,7 +207,7 @@ impl<'w> Rollout<'w> {
         }
     }
 
-    fn judge_revisions(&self, report: &mut Report<'_>) {
+    fn judge_revisions(&self, world: &World, report: &mut Report<'_>) {
         let Some(new) = self.new else { return };
         let spec = self.deployment.spec();
         let revision = |set: &ReplicaSet| {
@@ -223,8 +230,9 @@ impl<'w> Rollout<'w> {
             "min-ready-seconds",
             format_args!("{} has another minReadySeconds", new.name()),
         );
-        if let Some(limit) =
-            spec.revision_history_limit().filter(|_| self.is_complete() && self.total == size(new))
+        if let Some(limit) = spec
+            .revision_history_limit()
+            .filter(|_| self.is_complete() && self.total == size(new) && !self.awaits_old_pods(world))
         {
             let old = count(&self.old, |_| true);
             report.require(

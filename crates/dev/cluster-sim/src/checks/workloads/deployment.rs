@@ -2,7 +2,7 @@
 //!
 //! The budgets are judged when a ReplicaSet is resized: `maxSurge` against the sizes, which the ReplicaSets' own rule
 //! turns into pods, and `maxUnavailable` against the pods that are really available. Proportional scaling is exempt
-//! from both, since it spreads a new size over the ReplicaSets whatever their health, one write at a time.
+//! from the first, since it spreads a new size over the ReplicaSets one write at a time.
 
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::apps::{Deployment, DeploymentStrategyType, ReplicaSet};
@@ -139,7 +139,10 @@ impl<'w> Change<'w> {
 
     fn shrinkage(&self, owner: &Deployment) -> Result<(), Objection> {
         let own = size(self.set);
-        if recreates(owner) || self.is_scaling(owner) {
+        // Scaling spares only the available pods that the ReplicaSet has reported.
+        let is_reported =
+            self.sight.subject().always(|set: &ReplicaSet| set.status().available_replicas() > own);
+        if recreates(owner) || (self.is_scaling(owner) && !is_reported) {
             return Ok(());
         }
         // A ReplicaSet deletes its unavailable pods first. Its status may follow any recent `minReadySeconds`.
