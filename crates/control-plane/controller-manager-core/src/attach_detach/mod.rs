@@ -13,7 +13,7 @@
 
 mod volume;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -135,11 +135,14 @@ pub fn reconcile(view: &View<'_>, memory: &mut Memory, now: Timestamp) -> Plan {
         }
     }
     let in_use = view.node.map(in_use).or_else(|| memory.last_in_use.get(view.name).cloned());
+    // By the names of attachments, since the handle of a volume whose PV is gone may be unknown.
+    let used = in_use.iter().flatten().filter_map(|name| Volume::from_status(name));
+    let used: BTreeSet<String> = used.map(|volume| volume.attachment(view.name)).collect();
     for (volume, there) in &view.attachments {
         if !changes.seen.contains_key(there.name()) {
             let seen = before.get(there.name()).cloned().unwrap_or_default();
             // If the Node was deleted before this process started, its mounts are unknown.
-            let mounted = in_use.as_ref().is_none_or(|names| names.contains(&volume.in_status()));
+            let mounted = in_use.is_none() || used.contains(there.name());
             changes.detach(view, volume, there, mounted, seen, now);
         }
     }

@@ -290,3 +290,26 @@ fn multi_attach_error_only_counts_pods_of_other_namespaces() {
     let text = taken(&volume("ReadWriteOnce"), "other", &[pod("a"), pod("b")]);
     assert!(text.ends_with("Volume is already used by 2 pod(s) in different namespaces"), "{text}");
 }
+
+#[test]
+fn an_attachment_without_its_pv_is_detached_unless_it_is_in_use() {
+    let (idle, busy) = (node(json!({})), node(json!({"status": {"volumesInUse": [IN_USE]}})));
+    for (last, is_deleted, detaches) in
+        [(&idle, false, true), (&busy, false, false), (&idle, true, true), (&busy, true, false)]
+    {
+        let (there, mut memory) = (attachment(json!({"attached": true})), Memory::default());
+        memory.node_deleted(last);
+        let node = (!is_deleted).then_some(last);
+        let view = View {
+            name: "n",
+            node,
+            wanted: vec![],
+            attachments: vec![(attached(&there, None, node).unwrap(), there)],
+            elsewhere: &|_| None,
+            force_detach: true,
+        };
+        let text = describe(&reconcile(&view, &mut memory, Timestamp::UNIX_EPOCH));
+        assert_eq!(text.contains("delete volumeattachments"), detaches, "{text}");
+        assert_eq!(text.contains("d.example^"), text.contains(IN_USE), "{text}");
+    }
+}

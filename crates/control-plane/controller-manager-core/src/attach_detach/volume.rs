@@ -85,7 +85,7 @@ impl Volume {
     }
 
     /// Reads such a name.
-    fn from_status(name: &str) -> Option<Self> {
+    pub(super) fn from_status(name: &str) -> Option<Self> {
         let (driver, handle) = isopod_rules::csi_translation::parse_unique_name(name)?;
         let (driver, handle) = (driver.to_owned(), handle.to_owned());
         Some(Self { name: String::new(), driver, handle, exclusive: false, inline: None })
@@ -110,25 +110,35 @@ impl Volume {
 /// The volume of a VolumeAttachment that this controller manages. Others may create and manage attachments under other
 /// names.
 ///
-/// `volume` is the PersistentVolume that it names. If that is missing, the node's status identifies the volume.
+/// `volume` is the PersistentVolume that it names. If that is missing, the node's status identifies the volume. One that
+/// the node neither uses nor lists has no handle, and can only be detached.
 pub fn attached(
     attachment: &VolumeAttachment,
     volume: Option<&PersistentVolume>,
     node: Option<&Node>,
 ) -> Option<Volume> {
     let ours = |volume: &Volume| volume.attachment(attachment.spec().node_name()) == attachment.name();
-    let reported = node
-        .unwrap_or_default()
-        .status()
-        .volumes_attached()
-        .iter()
-        .filter_map(|entry| Volume::from_status(entry.name()));
+    let status = node.unwrap_or_default().status();
+    let listed = status.volumes_attached().iter().map(|entry| entry.name());
+    let reported = listed.chain(status.volumes_in_use().iter()).filter_map(Volume::from_status);
     let source = attachment.spec().source();
     if let Some(own) = Volume::of_spec(source.inline_volume_spec()) {
         return ours(&own).then_some(own);
     }
     let name = source.persistent_volume_name().unwrap_or_default().to_owned();
-    volume.and_then(Volume::of).into_iter().chain(reported).find(ours).map(|volume| Volume { name, ..volume })
+    let unknown = || {
+        let (driver, handle) = (attachment.spec().attacher().to_owned(), String::new());
+        let volume = Volume { name: String::new(), driver, handle, exclusive: false, inline: None };
+        has_generated_name(attachment).then_some(volume)
+    };
+    let known = volume.and_then(Volume::of).into_iter().chain(reported).find(ours);
+    known.or_else(unknown).map(|volume| Volume { name, ..volume })
+}
+
+/// Whether the name has the form of [`Volume::attachment`]: a prefix and a SHA-256 digest.
+fn has_generated_name(attachment: &VolumeAttachment) -> bool {
+    let digest = attachment.name().strip_prefix("csi-");
+    digest.is_some_and(|digest| digest.len() == 64 && digest.bytes().all(|byte| byte.is_ascii_hexdigit()))
 }
 
 /// Whether a pod needs its volumes attached: from when it is scheduled until its last container terminates.
