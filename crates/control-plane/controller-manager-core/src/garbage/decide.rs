@@ -26,6 +26,8 @@ pub enum OwnerState {
     Absent,
     /// It is waiting for its dependents to be deleted.
     Waiting,
+    /// It does not exist, and its deletion was to keep this dependent.
+    Orphaning,
 }
 
 fn gone() -> Tolerate {
@@ -70,11 +72,11 @@ pub fn decide(latest: &LiveObject, owners: &[OwnerState], dependents: usize) -> 
         return None;
     }
     let references = meta.owner_references();
-    if owners.contains(&OwnerState::Solid) {
+    if owners.contains(&OwnerState::Solid) || owners.contains(&OwnerState::Orphaning) {
         if owners.iter().all(|state| *state == OwnerState::Solid) {
             return None;
         }
-        // It still has a live owner: remove only the other references.
+        // It stays, with only the references to live owners.
         let drop: Vec<&str> = references
             .iter()
             .zip(owners)
@@ -283,6 +285,9 @@ mod tests {
             assert_eq!(show(decide(&object, &owners, dependents)), want, "{owners:?}");
         }
         assert!(show(decide(&object, &[Solid, Absent], 0)).contains(r#""name":"a""#));
+        assert!(
+            show(decide(&object, &[OwnerState::Orphaning, Absent], 0)).contains(r#""ownerReferences":[]"#)
+        );
     }
 
     #[test]

@@ -6,9 +6,11 @@
 
 mod decide;
 mod graph;
+mod orphaned;
 
 pub use decide::{LiveObject, OwnerState, break_circle, decide, orphan, regardless_of_version, unblock};
 pub use graph::{Graph, Id, ObservedObject, WorkItems};
+pub use orphaned::OrphaningOwners;
 
 /// The finalizer of foreground deletion, in which dependents are deleted first.
 pub const FOREGROUND: &str = "foregroundDeletion";

@@ -13,7 +13,7 @@ use futures::{FutureExt, StreamExt, stream};
 use isopod_api::view::meta::OwnerReference;
 use isopod_client::WorkQueue;
 use isopod_controller_manager_core::garbage::{
-    FOREGROUND, Graph, Id, LiveObject, OwnerState, WorkItems, break_circle, decide, orphan,
+    FOREGROUND, Graph, Id, LiveObject, OrphaningOwners, OwnerState, WorkItems, break_circle, decide, orphan,
     regardless_of_version, unblock,
 };
 use isopod_controller_manager_core::plan::{Action, ApiError, Event, Plan, Step, Target};
@@ -79,6 +79,7 @@ struct Collector {
     delete: WorkQueue<String>,
     orphan: WorkQueue<String>,
     absent: Mutex<AbsentOwnerCache>,
+    orphaning: Mutex<OrphaningOwners>,
     /// (apiVersion, kind) → resource.
     kinds: RwLock<HashMap<(String, String), ServedResource>>,
     executor: Executor,
@@ -99,6 +100,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             delete: WorkQueue::new("garbage_collector_attempt_to_delete"),
             orphan: WorkQueue::new("garbage_collector_attempt_to_orphan"),
             absent: Mutex::default(),
+            orphaning: Mutex::default(),
             kinds: RwLock::default(),
             executor: Executor::new(context.client(NAME), NAME),
             barrier: Barrier::new(),
@@ -246,7 +248,8 @@ impl Collector {
         }
         let mut owners = Vec::new();
         for owner in latest.meta.owner_references() {
-            owners.push(self.owner_state(owner, &id.namespace).await?);
+            let live = self.owner_state(owner, &id.namespace).await?;
+            owners.push(self.orphaning.lock().state(owner.uid(), live, &latest.meta));
         }
         let dependents = self.graph.lock().dependents(uid);
         let circle = owners.contains(&OwnerState::Waiting)
@@ -309,6 +312,7 @@ impl Collector {
         self.barrier.current().await;
         let Some(id) = self.graph.lock().id(uid) else { return Ok(()) };
         let Some(owner) = self.read(&id).await? else { return Ok(()) };
+        self.orphaning.lock().remember(&owner.meta);
         // Dependents can enter the graph while others are being patched.
         let mut done = BTreeSet::new();
         loop {

@@ -1,14 +1,17 @@
 //! The garbage collector deletes what has lost all its owners and nothing else, and every deletion completes.
 
+use std::collections::BTreeMap;
+
 use isopod_api::view::View;
 use isopod_api::view::core::Pod;
 use isopod_api::view::meta::OwnerReference;
 use isopod_api::{Value, facts};
+use jiff::Timestamp;
 
-use super::knowledge::Changes;
+use super::knowledge::{Changes, Disruptions};
 use super::{drops_finalizer, has_kubelet};
 use crate::checks::{Check, Verdict, require};
-use crate::world::{Occurrence, World, Write, describe, kind_of};
+use crate::world::{Component, Occurrence, World, Write, describe, kind_of};
 
 const COLLECTOR: &str = "generic-garbage-collector";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -23,10 +26,14 @@ pub(super) struct Garbage {
     relinked: Changes,
     /// When an owner stopped waiting for its dependents.
     unblocked: Changes,
+    /// For the dependents that an orphan deletion has missed, by UID: the owner's UID, and when it was released.
+    missed: BTreeMap<String, (String, Timestamp)>,
+    disruptions: Disruptions,
 }
 
 impl Check for Garbage {
     fn observe(&mut self, occurrence: &Occurrence, world: &World) -> Verdict {
+        self.disruptions.observe(occurrence, world);
         let Occurrence::Write(write) = occurrence else { return Ok(()) };
         if write.is_routine() {
             return Ok(());
@@ -39,8 +46,13 @@ impl Check for Garbage {
             self.relinked.note(uid, has_changed && write.old.is_some() && !write.is_by(COLLECTOR), world);
         }
         self.unblocked.note(uid, drops_finalizer(write, FOREGROUND), world);
+        // The API server removes a Service's Endpoints in the request that removes the Service.
+        let is_side_effect = write.request.as_ref().is_some_and(|request| request.resource != write.resource);
         match &write.old {
-            Some(old) if write.is_by(COLLECTOR) => self.collects(old, write, world),
+            Some(old) if write.is_by(COLLECTOR) && !is_side_effect => {
+                self.spares_orphans(old, write, world)?;
+                self.collects(old, write, world)
+            }
             _ => Ok(()),
         }
     }
@@ -57,6 +69,29 @@ impl Check for Garbage {
 }
 
 impl Garbage {
+    /// What existed at an orphan deletion stays, however stale the collector's cache is. Only the process that released
+    /// the owner knows how it was deleted.
+    fn spares_orphans(&mut self, old: &Value, write: &Write, world: &World) -> Verdict {
+        let meta = old.metadata();
+        if !write.starts_deletion() {
+            if drops_finalizer(write, ORPHAN) {
+                let deleted = meta.deletion_timestamp().get();
+                let all = dependents(old, world).map(|(dependent, _)| dependent.metadata());
+                for missed in all.filter(|dependent| dependent.creation_timestamp().get() <= deleted) {
+                    self.missed.insert(missed.uid().to_owned(), (meta.uid().to_owned(), world.now));
+                }
+            }
+            return Ok(());
+        }
+        let is_to_stay = self.missed.get(meta.uid()).is_some_and(|(owner, since)| {
+            references(old).iter().any(|reference| reference.uid() == owner)
+                && self.unblocked.last(owner, world) < *since
+                && world.objects.by_uid(owner).is_none()
+                && !self.disruptions.hit(Component::ControllerManager, *since, world)
+        });
+        require(!is_to_stay, "orphan-deletion-keeps-dependents", || describe(old))
+    }
+
     fn collects(&self, old: &Value, write: &Write, world: &World) -> Verdict {
         let uid = old.metadata().uid();
         if write.starts_deletion() && self.relinked.is_known(uid, world) {
@@ -184,5 +219,14 @@ mod tests {
         assert_eq!(scene.remove(controller(COLLECTOR), "ConfigMap", "o"), "foreground-deletion-waits");
         assert_eq!(scene.settled(), "garbage-is-collected");
         assert_eq!(scene.remove(controller(COLLECTOR), "Pod", "a"), "");
+    }
+
+    #[test]
+    fn a_dependent_that_an_orphan_deletion_has_missed_stays() {
+        let mut scene = scene();
+        let owner = namespaced("o").deleted("2030-01-01T00:00:00Z").metadata(json!({"finalizers": [ORPHAN]}));
+        scene.put("ConfigMap", owner);
+        assert_eq!(scene.remove(controller(COLLECTOR), "ConfigMap", "o"), "");
+        assert_eq!(scene.remove(controller(COLLECTOR), "Pod", "a"), "orphan-deletion-keeps-dependents");
     }
 }
