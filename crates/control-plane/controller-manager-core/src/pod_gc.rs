@@ -93,12 +93,13 @@ fn fail_and_delete(pod: &Pod, why: Option<&str>, now: Timestamp) -> Plan {
             status.set(PodStatus::CONDITIONS, [condition]);
         }
         status.set_or_omit(PodStatus::OBSERVED_GENERATION, pod.generation());
-        let body = json!({ "metadata": { "uid": pod.uid() }, "status": status });
-        plan.push(Action::patch_status(Target::of(pod), PatchKind::Strategic, body).tolerating(Tolerate {
-            not_found: true,
-            conflict: true,
-            ..Tolerate::default()
-        }));
+        // A newer pod may have succeeded. A conflict ends the plan, and the next pass looks again.
+        let metadata = json!({ "resourceVersion": pod.resource_version(), "uid": pod.uid() });
+        let body = json!({ "metadata": metadata, "status": status });
+        plan.push(
+            Action::patch_status(Target::of(pod), PatchKind::Strategic, body)
+                .tolerating(Tolerate { not_found: true, ..Tolerate::default() }),
+        );
     }
     plan.push(Action::delete(pod).grace(0));
     plan
@@ -140,7 +141,7 @@ mod tests {
 
     fn pod(name: &str, node: &str, phase: &str, deleting: bool) -> Arc<Pod> {
         let deleted = deleting.then_some("1970-01-01T00:00:00Z");
-        isopod_fixtures::pod(name).on(node).phase(phase).deleted(deleted).arc()
+        isopod_fixtures::pod(name).version("5").on(node).phase(phase).deleted(deleted).arc()
     }
 
     #[test]
@@ -158,7 +159,7 @@ mod tests {
         assert!(first.suspects.is_empty());
         expect![[r#"
             delete pods/done1 grace=0
-            patch pods/unplaced/status {"metadata":{"uid":"unplaced"},"status":{"phase":"Failed"}}
+            patch pods/unplaced/status {"metadata":{"resourceVersion":"5","uid":"unplaced"},"status":{"phase":"Failed"}}
             delete pods/unplaced grace=0
         "#]]
         .assert_eq(&describe(&first.plans));
@@ -166,7 +167,7 @@ mod tests {
         let later = pass(&pods, &nodes, 0, &mut missing, plus_seconds(start, 41));
         assert_eq!(later.suspects, BTreeSet::from(["gone".to_owned()]));
         expect![[r#"
-            patch pods/lost/status {"metadata":{"uid":"lost"},"status":{"conditions":[{"lastTransitionTime":"1970-01-01T00:00:00Z","message":"PodGC: node no longer exists","reason":"DeletionByPodGC","status":"True","type":"DisruptionTarget"}],"phase":"Failed"}}
+            patch pods/lost/status {"metadata":{"resourceVersion":"5","uid":"lost"},"status":{"conditions":[{"lastTransitionTime":"1970-01-01T00:00:00Z","message":"PodGC: node no longer exists","reason":"DeletionByPodGC","status":"True","type":"DisruptionTarget"}],"phase":"Failed"}}
             delete pods/lost grace=0
         "#]].assert_eq(&describe(&orphaned(&pods, "gone", start)));
     }
@@ -180,8 +181,14 @@ mod tests {
         stuck.metadata_mut().set(ObjectMeta::GENERATION, 3);
         let found = pass(&[Arc::new(stuck)], &nodes, 0, &mut MissingNodes::default(), Timestamp::UNIX_EPOCH);
         expect![[r#"
-            patch pods/stuck/status {"metadata":{"uid":"stuck"},"status":{"observedGeneration":3,"phase":"Failed"}}
+            patch pods/stuck/status {"metadata":{"resourceVersion":"5","uid":"stuck"},"status":{"observedGeneration":3,"phase":"Failed"}}
             delete pods/stuck grace=0
         "#]].assert_eq(&describe(&found.plans));
+    }
+
+    #[test]
+    fn a_pod_that_has_changed_is_neither_failed_nor_deleted() {
+        let plan = fail_and_delete(&pod("lost", "gone", "Running", false), None, Timestamp::UNIX_EPOCH);
+        assert!(!plan.actions().next().unwrap().tolerate.conflict);
     }
 }
