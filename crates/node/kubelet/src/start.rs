@@ -353,7 +353,7 @@ async fn join_cluster(
         orphans::clean(&kubelet.orphans).await;
         csi::release_unused(&kubelet.volumes.csi);
     };
-    tokio::join!(report, clean, csi::ensure_node_info(&kubelet.volumes.csi));
+    tokio::join!(report, clean, csi::keep_node_info(&kubelet.volumes.csi));
 }
 
 /// Records the node events with which upstream warns about the machine's setup.

@@ -40,7 +40,7 @@ pub(crate) use driver::Driver;
 use error::DriverNotFound;
 pub(crate) use error::{Error, RegistrationError};
 pub(crate) use mount::{MountRequest, PublishedVolume, REFRESH_INTERVAL, Source, set_up};
-pub(crate) use node_info::{ensure as ensure_node_info, restore as restore_node_info};
+pub(crate) use node_info::keep as keep_node_info;
 pub(crate) use register::Drivers;
 pub(crate) use release::{RETRY, release, release_unused};
 pub(crate) use stats::{Amounts, Usage, usage};

@@ -23,15 +23,19 @@ const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 const MIGRATED: &str = "storage.alpha.kubernetes.io/migrated-plugins";
 /// Number of attempts and first retry delay, because other components write the same objects.
 const TRIES: (u32, Duration) = (5, Duration::from_millis(20));
+/// How often the CSINode is read, since the Node authorizer allows no watch of it.
+const CHECK_INTERVAL: Duration = Duration::from_secs(300);
 
-type UpdateResult = Result<(), RegistrationError>;
+type UpdateResult<T = ()> = Result<T, RegistrationError>;
 
 /// Retries an update that conflicted.
-async fn persist<'a>(mut change: impl FnMut() -> BoxFuture<'a, UpdateResult> + Send) -> UpdateResult {
+async fn persist<'a, T>(
+    mut change: impl FnMut() -> BoxFuture<'a, UpdateResult<T>> + Send,
+) -> UpdateResult<T> {
     let mut pause = TRIES.1;
     for _ in 1..TRIES.0 {
         match change().await {
-            Ok(()) => return Ok(()),
+            Ok(changed) => return Ok(changed),
             Err(error) => tracing::debug!(%error, "failed to update CSI node info, retrying"),
         }
         tokio::time::sleep(pause).await;
@@ -40,29 +44,44 @@ async fn persist<'a>(mut change: impl FnMut() -> BoxFuture<'a, UpdateResult> + S
     change().await
 }
 
-/// Creates the CSINode, which exists on nodes without drivers too. Retries until that succeeds.
-pub(crate) async fn ensure(cx: &Context) {
-    let mut backoff = RETRY;
+/// Keeps a CSINode with the registered drivers until shutdown. It exists on nodes without drivers too.
+///
+/// It is lost with its Node, in a restore of the store, or to a user.
+pub(crate) async fn keep(cx: &Context) {
+    let (mut node, mut backoff) = (cx.node.subscribe(), RETRY);
     loop {
-        let one_at_a_time = cx.registry.telling.lock().await;
-        let Err(error) = persist(|| Box::pin(async move { own(cx).await.map(drop) })).await else { return };
-        drop(one_at_a_time);
-        tracing::warn!(%error, "failed to create CSINode");
-        if cx.shutdown.run_until_cancelled(tokio::time::sleep(backoff.next_delay())).await.is_none() {
-            return;
+        let uid = node.borrow().uid().to_owned();
+        let pause = match restore(cx).await {
+            Ok(()) => {
+                backoff = RETRY;
+                CHECK_INTERVAL
+            }
+            Err(error) => {
+                tracing::warn!(%error, "failed to record the node's CSI drivers in its CSINode");
+                backoff.next_delay()
+            }
+        };
+        tokio::select! {
+            () = cx.shutdown.cancelled() => return,
+            () = tokio::time::sleep(pause) => {}
+            _ = node.wait_for(|node| node.uid() != uid) => {}
         }
     }
 }
 
-/// Records the registered drivers again, after the Node was deleted together with its CSINode.
-pub(crate) async fn restore(cx: &Context) {
-    ensure(cx).await;
-    let drivers: Vec<Driver> = cx.registry.drivers.read().values().cloned().collect();
-    for driver in drivers {
-        if let Err(error) = install(cx, &driver).await {
-            tracing::warn!(driver = driver.name, %error, "failed to record CSI driver in the new Node and CSINode");
-        }
+/// Creates the CSINode if it is missing, and records the drivers that it lacks.
+async fn restore(cx: &Context) -> UpdateResult {
+    let one_at_a_time = cx.registry.telling.lock().await;
+    let recorded = persist(|| Box::pin(own(cx))).await?;
+    drop(one_at_a_time);
+    let mut missing: Vec<Driver> = cx.registry.drivers.read().values().cloned().collect();
+    missing.retain(|driver| recorded.spec().drivers().iter().all(|entry| entry.name() != driver.name));
+    let mut result = Ok(());
+    for driver in missing {
+        let installed = install(cx, &driver).await;
+        result = result.and(installed);
     }
+    result
 }
 
 fn migrated() -> String {

@@ -277,10 +277,6 @@ pub(crate) async fn run(cx: Arc<Context>, changed: Arc<Notify>) {
                 Err(kube::Error::Api(status)) if status.code == 404 => {
                     register::register(&cx).await;
                     written_at = None;
-                    let csi = cx.csi.clone();
-                    isopod_files::blocking::spawn(async move {
-                        csi.shutdown.run_until_cancelled(crate::csi::restore_node_info(&csi)).await;
-                    });
                 }
                 Err(error) => {
                     tracing::debug!(error = &error as &dyn std::error::Error, "failed to update node status");
