@@ -19,6 +19,8 @@ use crate::pods;
 
 /// The reason of an evicted pod's `DisruptionTarget` condition.
 const REASON: &str = "DeletionByTaintManager";
+/// How often a pod is checked while only the cached Node demands its eviction.
+const RECHECK: Duration = Duration::from_secs(10);
 
 /// When a pod on a node is to be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,6 +101,16 @@ pub fn reconcile(pod: &Pod, node: &Node, scheduled: &mut Option<Timestamp>, now:
     plan.push(disruption(pod, REASON, "Taint manager: deleting due to NoExecute taint", now));
     if !pod.deleting() {
         plan.push(Action::delete(pod));
+    }
+    plan
+}
+
+/// Decides again with the `live` Node, if the cached one evicts the pod. The cache may show a taint that was gone before
+/// the pod came. If the taint returns, a new list shows no change, so the pod is requeued.
+pub fn confirm(pod: &Pod, live: Option<&Node>, scheduled: &mut Option<Timestamp>, now: Timestamp) -> Plan {
+    let mut plan = reconcile(pod, live.unwrap_or_default(), scheduled, now);
+    if plan.actions().next().is_none() {
+        plan.requeue(RECHECK);
     }
     plan
 }
@@ -241,5 +253,14 @@ mod tests {
             [show(100), show(300)],
             ["event TaintManagerEviction Cancelling deletion of Pod d/p\n", ""]
         );
+    }
+
+    #[test]
+    fn only_a_taint_of_the_live_node_evicts() {
+        let show =
+            |live| crate::plan::describe(&confirm(&pod(json!([])), live, &mut None, Timestamp::UNIX_EPOCH));
+        let (tainted, untainted) = (node(), Node::default());
+        assert!(show(Some(&tainted)).contains("delete pods/p"));
+        assert_eq!([show(Some(&untainted)), show(None)], ["requeue 10s\n"; 2]);
     }
 }

@@ -13,7 +13,7 @@ use isopod_controller_manager_core::node_ipam::{Allocator, Range};
 use isopod_controller_manager_core::node_lifecycle::health::Sources;
 use isopod_controller_manager_core::node_lifecycle::{Monitor, Settings, eviction, taints};
 use isopod_controller_manager_core::node_ttl::CacheTtl;
-use isopod_controller_manager_core::plan::Plan;
+use isopod_controller_manager_core::plan::{Plan, Target};
 use isopod_controller_manager_core::pods as podview;
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -25,6 +25,7 @@ use crate::control_loop::{ControlLoop, Running};
 use crate::executor::{Executor, Unobserved};
 use crate::metrics::{self, nodes::ZoneGauges};
 use crate::projection::NodeSummaries;
+use crate::request;
 
 /// Service account of all node controllers.
 const ACCOUNT: &str = "node-controller";
@@ -274,19 +275,38 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
         }
     });
     let (nodes, pods, context) = (nodes.store(), pods.store(), context.clone());
-    Some(control.run(move |key, _| {
-        let remembered = scheduled.lock().remove(key);
-        let Some(pod) = pods.get(key) else {
-            let cancel = |(uid, at): (String, Timestamp)| {
-                eviction::pod_deleted(key.namespace(), key.name(), uid, at, context.now())
+    Some(control.run_with_reads(move |key, _, client| {
+        let (nodes, pods, context, scheduled) =
+            (nodes.clone(), pods.clone(), context.clone(), scheduled.clone());
+        async move {
+            let Some(pod) = pods.get(&key) else {
+                let cancel = |(uid, at): (String, Timestamp)| {
+                    eviction::pod_deleted(key.namespace(), key.name(), uid, at, context.now())
+                };
+                return Ok(scheduled.lock().remove(&key).map_or_else(Plan::nothing, cancel));
             };
-            return remembered.map_or_else(Plan::nothing, cancel);
-        };
-        let Some(node) = nodes.find("", podview::node(&pod)) else { return Plan::nothing() };
-        let mut at = remembered.filter(|(uid, _)| uid == pod.uid()).map(|(_, at)| at);
-        let plan = eviction::reconcile(&pod, &node, &mut at, context.now());
-        scheduled.lock().extend(at.map(|at| (key.clone(), (pod.uid().to_owned(), at))));
-        plan
+            let Some(node) = nodes.find("", podview::node(&pod)) else {
+                scheduled.lock().remove(&key);
+                return Ok(Plan::nothing());
+            };
+            let remembered =
+                scheduled.lock().get(&key).filter(|(uid, _)| uid == pod.uid()).map(|(_, at)| *at);
+            let mut at = remembered;
+            let mut plan = eviction::reconcile(&pod, &node, &mut at, context.now());
+            if plan.actions().next().is_some() {
+                let live = match request::object::<Node>(&client, &Target::of(node.as_ref())).await {
+                    Err(error) if error.is_not_found() => None,
+                    found => Some(found?),
+                };
+                at = remembered;
+                plan = eviction::confirm(&pod, live.as_ref(), &mut at, context.now());
+            }
+            match at {
+                Some(at) => scheduled.lock().insert(key, (pod.uid().to_owned(), at)),
+                None => scheduled.lock().remove(&key),
+            };
+            Ok(plan)
+        }
     }))
 }
 

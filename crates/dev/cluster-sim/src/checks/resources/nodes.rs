@@ -5,6 +5,7 @@ use std::time::Duration;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{Node, Pod, Taint, TaintEffect};
+use isopod_api::view::storage::CSINode;
 use isopod_rules::{node, pod, taints};
 use jiff::Timestamp;
 
@@ -38,6 +39,12 @@ impl Check for Nodes {
                         world,
                     );
                 }
+                if let Some((Some(pod), _)) = write.of::<Pod>()
+                    && write.is_by("node-controller")
+                    && write.starts_deletion()
+                {
+                    return self.has_met_a_taint(pod, world);
+                }
             }
             _ => {}
         }
@@ -53,6 +60,15 @@ impl Check for Nodes {
 }
 
 impl Nodes {
+    /// However stale a cache is, a taint that was gone before a pod existed does not evict it.
+    fn has_met_a_taint(&self, pod: &Pod, world: &World) -> Verdict {
+        let Some(node) = world.objects.get::<Node>("", pod.spec().node_name()) else { return Ok(()) };
+        let is_tainted = node.spec().taints().iter().any(|taint| taint.effect() == TaintEffect::NoExecute);
+        let has_changed =
+            Some(self.tainted.last(node.name(), world)) >= pod.metadata().creation_timestamp().get();
+        require(is_tainted || has_changed, "eviction-needs-a-taint", || describe(pod.json()))
+    }
+
     fn may_stay(&self, pod: &Pod, world: &World) -> Verdict {
         let place = || format!("{} is on {}", describe(pod.json()), pod.spec().node_name());
         let Some(node) = world.objects.get::<Node>("", pod.spec().node_name()) else {
@@ -90,6 +106,8 @@ fn is_current(node: &Node, world: &World) -> Verdict {
     require(is_ready == has_kubelet(node.name(), world), "node-ready-if-healthy", || {
         format!("{} has Ready={:?}", node.name(), node::condition_status(node, "Ready"))
     })?;
+    let drivers = world.objects.get::<CSINode>("", node.name()).unwrap_or_default().spec().drivers();
+    require(!is_ready || !drivers.is_empty(), "node-lists-its-csi-driver", || node.name().to_owned())?;
     let is_repelling =
         |taint: &Taint| UNHEALTHY.contains(&taint.key()) && taint.effect() != TaintEffect::PreferNoSchedule;
     require(!is_ready || !all.iter().any(is_repelling), "ready-node-is-untainted", state)
@@ -106,7 +124,7 @@ mod tests {
     use isopod_api::json;
     use isopod_fixtures::{named, pod};
 
-    use super::super::scene::Scene;
+    use super::super::scene::{Scene, controller};
     use super::*;
 
     #[test]
@@ -116,8 +134,18 @@ mod tests {
         scene.put("Pod", pod("a").on("n0"));
         assert_eq!(scene.settled(), "no-pod-on-missing-node");
         scene.put("Node", node());
+        assert_eq!(scene.settled(), "node-lists-its-csi-driver");
+        scene.put("CSINode", named("n0").spec(json!({"drivers": [{"name": "d"}]})));
         assert_eq!(scene.settled(), "");
         scene.put("Node", node().spec(json!({"taints": [{"key": "k", "effect": "NoExecute"}]})));
         assert_eq!(scene.settled(), "no-execute-taint-evicts");
+    }
+
+    #[test]
+    fn a_taint_that_was_gone_before_a_pod_does_not_evict_it() {
+        let mut scene = Scene::new(Nodes::default());
+        scene.put("Node", named("n0"));
+        scene.put("Pod", pod("a").on("n0").metadata(json!({"creationTimestamp": "2031-01-01T00:00:00Z"})));
+        assert_eq!(scene.remove(controller("node-controller"), "Pod", "a"), "eviction-needs-a-taint");
     }
 }
