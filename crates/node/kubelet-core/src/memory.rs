@@ -124,7 +124,7 @@ pub struct Ending {
     pub message: String,
     /// The grace period in seconds; `None` uses the pod's own.
     pub grace_seconds: Option<i64>,
-    /// The pod was rejected before anything started, so no container statuses are reported.
+    /// The pod was rejected. Unless it has containers, it fails at once and without container statuses.
     pub rejected: bool,
     /// The message of the `DisruptionTarget` condition; `None` if the pod itself is the cause.
     pub disruption: Option<String>,

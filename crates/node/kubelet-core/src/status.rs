@@ -13,7 +13,7 @@ use isopod_rules::pod::is_terminal_phase;
 use isopod_rules::qos::QosClass;
 
 use crate::conditions::{self, SandboxState};
-use crate::memory::{Memory, Op};
+use crate::memory::{Ending, Memory, Op};
 use crate::observed::{Container, ContainerState};
 use crate::phase;
 use crate::plan::{Input, Plan, has_post_start, started, usable_sandbox};
@@ -48,10 +48,12 @@ pub fn status(
         .set_default(PodStatus::START_TIME, memory.start_time);
     set_host_ips(&mut out, host.ips);
     // The cause is reported with the terminal phase. A restarted kubelet forgets it, and the pod may then go on.
-    let ending = memory.ending.as_ref().filter(|ending| plan.progress.has_stopped() || ending.rejected);
+    // It also sets up devices and volumes again, so it can reject a pod that has containers.
+    let is_unstarted = |ending: &Ending| ending.rejected && input.observed.containers.is_empty();
+    let ending = memory.ending.as_ref().filter(|ending| plan.progress.has_stopped() || is_unstarted(ending));
     if let Some(ending) = ending {
         out.set(PodStatus::REASON, &ending.reason).set(PodStatus::MESSAGE, &ending.message);
-        if ending.rejected {
+        if is_unstarted(ending) {
             out.set(PodStatus::PHASE, PodPhase::Failed);
             return out;
         }
@@ -425,6 +427,7 @@ mod tests {
     use isopod_api::view::core::{Pod, PodCondition};
 
     use super::*;
+    use crate::Progress;
     use crate::observed::{Observed, Sandbox};
 
     #[test]
@@ -452,6 +455,26 @@ mod tests {
                 assert_eq!(found.field(PodCondition::MESSAGE).get(), want);
                 assert_eq!(found.field(PodCondition::REASON).get(), want.map(|_| "PodSandboxNotReady"));
             }
+        }
+    }
+
+    #[test]
+    fn a_rejected_pod_fails_only_once_its_containers_have_stopped() {
+        let pod: Pod = isopod_api::yaml::from_slice(b"spec: {containers: [{name: c}]}").unwrap();
+        let (reason, message) = ("UnexpectedAdmissionError".to_owned(), String::new());
+        let ending = Ending { reason, message, grace_seconds: Some(0), rejected: true, disruption: None };
+        let memory = Memory { ending: Some(ending), ..Memory::default() };
+        for (state, progress, want) in [
+            (None, Progress::Terminating, PodPhase::Failed),
+            (Some(ContainerState::Running), Progress::Terminating, PodPhase::Running),
+            (Some(ContainerState::Exited), Progress::Stopped, PodPhase::Failed),
+        ] {
+            let container = state.map(|state| Container { name: "c".into(), state, ..Container::default() });
+            let observed = Observed { sandboxes: Vec::new(), containers: Vec::from_iter(container) };
+            let input = Input { pod: &pod, observed: &observed, now: jiff::Timestamp::UNIX_EPOCH };
+            let (plan, host) = (Plan { progress, ..Plan::default() }, Host { ips: &[], runtime: "r" });
+            let previous = PodStatus::default().with(PodStatus::PHASE, PodPhase::Running);
+            assert_eq!(status(&input, &memory, &plan, &host, &previous).phase().get(), Some(want));
         }
     }
 }
