@@ -169,6 +169,8 @@ pub struct Memory {
     pub purge: bool,
     /// The node is short of disk space, so the containers and sandboxes of this finished pod are removed.
     pub reclaim: bool,
+    /// The pod has been seen deleted. A restore of the store may undo that, but not the pod's termination.
+    pub was_deleted: bool,
     /// The static pod's manifest was removed, or the pod was force-deleted: terminate it as if deleted.
     pub removed: bool,
     /// The node's maximum crash loop back-off; `None` is the default.

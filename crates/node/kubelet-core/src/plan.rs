@@ -143,6 +143,7 @@ pub struct Plan {
 /// Plans the next steps, and records them in `memory` as in progress.
 pub fn plan(input: &Input<'_>, memory: &mut Memory) -> Plan {
     memory.start_time.get_or_insert(input.now);
+    memory.was_deleted |= input.pod.metadata().is_deleting();
     let mut planner = Planner { input: *input, memory, out: Plan::default() };
     planner.check_deadline();
     if planner.over() {
@@ -168,7 +169,7 @@ impl Planner<'_, '_> {
     /// Whether the pod must not run: it is deleted, terminated by the kubelet, or complete.
     fn over(&self) -> bool {
         let pod = self.input.pod;
-        pod.metadata().is_deleting()
+        self.memory.was_deleted
             || self.memory.removed
             || self.memory.ending.is_some()
             || is_terminal(pod)
@@ -334,4 +335,20 @@ pub fn started(c: &Spec, o: &Container, memory: &Memory) -> bool {
 #[must_use]
 pub fn has_post_start(c: &Spec) -> bool {
     c.lifecycle().post_start().is_set()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_whose_deletion_is_undone_does_not_start_again() {
+        let (observed, mut memory) = (crate::Observed::default(), Memory::default());
+        for metadata in ["{deletionTimestamp: '1970-01-01T00:00:00Z'}", "{}"] {
+            let text = format!("{{metadata: {metadata}, spec: {{containers: [{{name: c}}]}}}}");
+            let pod = isopod_api::yaml::from_slice(text.as_bytes()).unwrap();
+            let input = Input { pod: &pod, observed: &observed, now: Timestamp::UNIX_EPOCH };
+            assert!(plan(&input, &mut memory).progress.is_over(), "{metadata}");
+        }
+    }
 }
