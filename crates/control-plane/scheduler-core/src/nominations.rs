@@ -32,6 +32,10 @@ impl Nominations {
     pub fn is_empty(&self) -> bool {
         self.node_of.is_empty()
     }
+    /// Every nominated pod.
+    pub fn all(&self) -> impl Iterator<Item = &Arc<PodInfo>> {
+        self.by_node.values().flatten()
+    }
     /// The pods nominated to a node.
     pub fn on(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
         self.by_node.get(node).into_iter().flatten()

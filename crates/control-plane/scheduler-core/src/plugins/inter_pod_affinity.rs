@@ -36,7 +36,10 @@ struct AntiAffinityTerm<'a> {
 }
 
 struct Demands<'a> {
+    pod: &'a PodInfo,
     cache: &'a Cache,
+    /// How many of the nominated pods that were added to the checked node repel this pod. No tally has their terms.
+    repelling_nominees: i64,
     together: Vec<AdjustedCounts<'a>>,
     apart: Vec<AdjustedCounts<'a>>,
     repelling: Vec<AntiAffinityTerm<'a>>,
@@ -58,7 +61,9 @@ impl<'a> Demands<'a> {
             term.bond == TermEffect::Repels && term.peers.matches(pod, cache.namespaces())
         };
         Demands {
+            pod,
             cache,
+            repelling_nominees: 0,
             together: answers(together),
             apart: answers(relations.map(|r| r.apart.as_slice()).unwrap_or_default()),
             repelling: cache
@@ -70,7 +75,17 @@ impl<'a> Demands<'a> {
         }
     }
     fn is_empty(&self) -> bool {
-        self.together.is_empty() && self.apart.is_empty() && self.repelling.is_empty()
+        self.together.is_empty()
+            && self.apart.is_empty()
+            && self.repelling.is_empty()
+            && self.cache.nominations.all().all(|other| self.repelled_by(other).next().is_none())
+    }
+    /// The anti-affinity terms of another pod that match this one.
+    fn repelled_by<'p>(&'p self, other: &'p PodInfo) -> impl Iterator<Item = &'p Arc<PlacedTerm>> {
+        let terms = other.relations.iter().flat_map(|relations| &relations.held);
+        terms.filter(|term| {
+            term.bond == TermEffect::Repels && term.peers.matches(self.pod, self.cache.namespaces())
+        })
     }
     /// Whether the node satisfies the required affinity terms.
     fn satisfies_affinity(&self, node: &NodeInfo) -> bool {
@@ -95,13 +110,18 @@ impl Check for Demands<'_> {
             let Some(domain) = term.places.domain(node) else { return false };
             i64::from(term.holders.pods_in(domain)) + term.moved.of(domain) > 0
         };
-        if self.repelling.iter().any(holds_off) {
+        if self.repelling_nominees > 0 || self.repelling.iter().any(holds_off) {
             return Err(Rejection::new(NAME, "node(s) didn't satisfy existing pods anti-affinity rules"));
         }
         Ok(())
     }
     fn shift(&mut self, pod: &PodInfo, node: &NodeInfo, by: i64) {
         let namespaces = self.cache.namespaces();
+        if self.cache.nominated_node(&pod.uid).is_some()
+            && self.repelled_by(pod).any(|term| node.labels.contains_key(&term.key))
+        {
+            self.repelling_nominees += by;
+        }
         self.together
             .iter_mut()
             .chain(&mut self.apart)

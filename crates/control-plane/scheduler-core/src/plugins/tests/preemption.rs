@@ -219,3 +219,15 @@ fn a_node_that_only_an_extender_rejects_is_no_candidate() {
     let found = preempt(&profile, &mut cache, &pod, &unfit, &mut |_| 0).expect("a node");
     assert_eq!((found.node.as_str(), found.victims.len()), ("full", 1));
 }
+
+#[test]
+fn anti_affinity_of_a_nominated_pod_repels_lower_priority_pods() {
+    let mut cache = cluster(&[node("a", json!({}))]);
+    let term = json!({"topologyKey": "name", "labelSelector": {}});
+    let alone =
+        json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+    cache.nominations.set("a", Arc::new(cpu_pod("first", "100m", 9, alone)));
+    let repelled = "0/1 nodes are available: 1 node(s) didn't satisfy existing pods anti-affinity rules.";
+    assert_eq!(decide(&mut cache, &cpu_pod("lower", "100m", 5, json!({}))), Err(repelled.into()));
+    assert_eq!(decide(&mut cache, &cpu_pod("higher", "100m", 10, json!({}))), Ok("a".into()));
+}
