@@ -22,8 +22,10 @@ pub struct Program {
     pub ready_after: Duration,
     /// `never-ready`: its exec probes always fail.
     pub is_never_ready: bool,
-    /// `stop-after=20s`: how long it takes to exit on SIGTERM, with code 143.
+    /// `stop-after=20s`: how long it takes to exit on SIGTERM.
     pub stop_after: Duration,
+    /// `stop-code=0`: the code with which it then exits, instead of 143.
+    pub stop_code: Option<i32>,
 }
 
 impl Program {
@@ -39,6 +41,7 @@ impl Program {
                 "ready-after" => program.ready_after = time.unwrap_or_default(),
                 "never-ready" => program.is_never_ready = true,
                 "stop-after" => program.stop_after = time.unwrap_or_default(),
+                "stop-code" => program.stop_code = value.parse().ok(),
                 _ => {}
             }
         }

@@ -16,7 +16,7 @@ use super::control_plane;
 use super::network::{Network, Process};
 use crate::nodes::Nodes;
 use crate::script::{Fault, Span};
-use crate::world::{Component, Occurrence, Request};
+use crate::world::{Component, Occurrence, Request, node_name};
 
 /// How long the control plane is down for a restore.
 const RESTORE_TIME: Duration = Duration::from_secs(5);
@@ -188,7 +188,14 @@ impl Injector {
                 *process = control_plane::start(&self.network, *component);
             }
         }
+        let is_retired =
+            |node| self.network.observer.world().objects.find("Node", "", &node_name(node)).is_none();
         match fault {
+            Fault::PowerOff { node, .. } if is_retired(node) => {}
+            // The snapshot may have the Node of a retired machine.
+            Fault::Restore => (0..self.node_count)
+                .filter(|node| may_run(Component::Kubelet(*node)))
+                .for_each(|node| self.nodes.start_kubelet(node)),
             Fault::Crash { of: Component::Kubelet(node), .. } | Fault::PowerOff { node, .. }
                 if may_run(Component::Kubelet(node)) =>
             {

@@ -14,6 +14,9 @@ use super::conditions::{CONNECTION_TIMEOUT, Conditions, Latency, cuts_off};
 use crate::script::{Fault, Recovery};
 use crate::world::Component;
 
+/// How long a watch that was held back takes to flow again.
+const RECOVERY_MILLIS_MAX: u64 = 400;
+
 /// Why a watch ends before its source does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Interruption {
@@ -65,6 +68,7 @@ impl Relay {
         let mut under_way: VecDeque<(Instant, Option<T>)> = VecDeque::new();
         let (mut has_ended, mut has_lost_events, mut breaks_at) = (false, false, None);
         let share = OnceLock::new();
+        let mut was_held = false;
         loop {
             let (mut is_cut, mut is_held) = (false, false);
             for fault in faults.borrow_and_update().iter() {
@@ -77,6 +81,13 @@ impl Relay {
                     is_held = true;
                     has_lost_events |= *then == Recovery::Relist;
                 }
+            }
+            // Each watch recovers by itself, so two informers of one process can disagree about the same object.
+            if std::mem::replace(&mut was_held, is_held)
+                && !is_held
+                && let Some((at, _)) = under_way.front_mut()
+            {
+                *at = Instant::now() + Duration::from_millis(rand::random_range(0..=RECOVERY_MILLIS_MAX));
             }
             breaks_at = is_cut.then(|| breaks_at.unwrap_or_else(|| Instant::now() + CONNECTION_TIMEOUT));
             let arrives_at = under_way.front().filter(|_| !is_cut && !is_held).map(|(at, _)| *at);

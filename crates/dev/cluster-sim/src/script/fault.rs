@@ -57,7 +57,7 @@ pub enum Fault {
     Snapshot,
     /// Stops the control plane, restores the last snapshot as `isopod snapshot restore` does, and starts it again.
     Restore,
-    /// The node loses power, which ends its containers, and boots again.
+    /// The node loses power, which ends its containers, and boots again unless its Node has been deleted meanwhile.
     PowerOff { node: u8, lasts: Span },
     /// The node's runtime fails to create sandboxes.
     FailSandboxes { node: u8, lasts: Span },

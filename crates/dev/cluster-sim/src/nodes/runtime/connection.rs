@@ -190,7 +190,7 @@ impl RuntimeService for Connection {
             .filter(|c| c.is_running())
             .map(|c| (c.program, c.exited.clone()));
         let Some((program, exited)) = running else { return Ok(Default::default()) };
-        self.exit_after(id.clone(), program.stop_after, EXIT_TERMINATED);
+        self.exit_after(id.clone(), program.stop_after, program.stop_code.unwrap_or(EXIT_TERMINATED));
         let grace = Duration::from_secs(request.timeout.try_into().unwrap_or_default());
         exited.run_until_cancelled(sleep(grace)).await;
         self.reach(READ).await.exit(&id, EXIT_KILLED);
