@@ -186,6 +186,7 @@ impl<'w> Members<'w> {
                 return false;
             }
             if owner::is_active(pod) {
+                self.judge_identity(pod, report);
                 self.judge_retention(ordinal, pod, false, report);
             }
         }
@@ -210,6 +211,19 @@ impl<'w> Members<'w> {
                 format_args!("still owns {}", claim.name()),
             );
         }
+    }
+
+    /// The same update gives an adopted pod its volumes, which the API server refuses.
+    fn judge_identity(&self, pod: &Pod, report: &mut Report<'_>) {
+        let has_claims = !self.set.spec().volume_claim_templates().is_empty();
+        let may_be_refused = has_claims && self.pods.iter().any(|pod| pod.spec().volumes().is_empty());
+        let is_labeled =
+            pod.metadata().labels().get("statefulset.kubernetes.io/pod-name") == Some(pod.name());
+        report.require(
+            is_labeled || may_be_refused,
+            "labels-pod",
+            format_args!("does not label {}", pod.name()),
+        );
     }
 
     /// The retention policy works through the claims' owners, and the garbage collector does the rest.

@@ -16,6 +16,9 @@ use super::terms::{after, is_active, is_instance, owns};
 use crate::checks::Verdict;
 use crate::world::{World, Write};
 
+/// The shortest delay between the failure of a pod and its replacement.
+const BACK_OFF_SECONDS: i64 = 10;
+
 #[derive(Default)]
 pub(super) struct Jobs;
 
@@ -24,7 +27,11 @@ impl Rules for Jobs {
         if let Some((None, Some(pod))) = write.of::<Pod>().filter(|_| write.is_by(CONTROLLER)) {
             let sight = Sight::new(write, world);
             let pods = sight.all();
-            return sight.justify(|job| is_running(job, sight).and_then(|()| has_room(job, pod, &pods)));
+            return sight.justify(|job| {
+                is_running(job, sight)?;
+                has_room(job, pod, &pods)?;
+                has_backed_off(job, pod, &pods, world.now)
+            });
         }
         match write.of::<Job>() {
             Some((Some(old), _)) if write.is_by("ttl-after-finished-controller") => {
@@ -99,6 +106,31 @@ fn has_room(job: &Job, created: &Pod, pods: &AllSeen<'_, Pod>) -> Result<(), Obj
     demand(rivals == 0, "job-one-pod-per-index", || {
         format!("a pod of the index {index} runs or has succeeded")
     })
+}
+
+/// A success ends the back-off. With a limit per index, each index has its own.
+fn has_backed_off(
+    job: &Job,
+    created: &Pod,
+    pods: &AllSeen<'_, Pod>,
+    now: Timestamp,
+) -> Result<(), Objection> {
+    if succeeded(job) > 0 || pods.most(has_succeeded) > 0 {
+        return Ok(());
+    }
+    let is_per_index = job.spec().backoff_limit_per_index().is_some();
+    let has_just_failed = |pod: &Pod| {
+        let ends =
+            pod.status().container_statuses().iter().map(|it| it.state().terminated().finished_at().get());
+        let first_end = ends.min().flatten();
+        owns(job, pod)
+            && is_terminal(pod)
+            && !pod.metadata().is_deleting()
+            && pod.spec().init_containers().is_empty()
+            && (!is_per_index || is_tracked(pod) && index_of(pod) == index_of(created))
+            && first_end.is_some_and(|end| now < after(end, BACK_OFF_SECONDS))
+    };
+    demand(pods.fewest(has_just_failed) == 0, "job-back-off", || "a pod has just failed".into())
 }
 
 /// An update of the status has a resource version, so its sender has seen the spec.
@@ -203,6 +235,18 @@ mod tests {
             let job = workload("Job", "a", spec);
             let mut trial = Trial::of::<Jobs>(&[&job, &worker(&job, "p", "0")]);
             assert_eq!(trial.by(CONTROLLER).put(&worker(&job, "q", "0")), expected);
+        }
+    }
+
+    #[test]
+    fn failed_pod_is_replaced_after_a_back_off() {
+        let job = workload("Job", "a", json!({"completions": 1}));
+        let state = json!({"terminated": {"finishedAt": "2030-01-01T00:01:00Z"}});
+        let status = json!({"status": {"phase": "Failed", "containerStatuses": [{"state": state}]}});
+        let failed = isopod_fixtures::merged(worker(&job, "p", "0"), &status);
+        for (seconds, expected) in [(5, "job-back-off"), (15, "ok")] {
+            let mut trial = Trial::of::<Jobs>(&[&job, &failed]);
+            assert_eq!(trial.wait(seconds).by(CONTROLLER).put(&worker(&job, "q", "0")), expected);
         }
     }
 

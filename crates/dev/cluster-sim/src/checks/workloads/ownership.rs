@@ -50,6 +50,11 @@ impl Rules for Ownership {
             (None, Some(owner)) => {
                 let is_prompt = Sight::new(write, world).remembers;
                 let since = if is_prompt { after(world.now, -CONFIRMATION_SECONDS) } else { Timestamp::MIN };
+                // That read in turn follows the sight of the orphan.
+                let versions = world.history.of(write.kind, meta.namespace(), meta.name());
+                let is_orphan = |object: &Value| object.metadata().controller().is_none();
+                let orphaned = versions.iter().find(|version| version.object.as_ref().is_some_and(is_orphan));
+                let since = orphaned.map_or(since, |version| since.max(version.since));
                 let is_alive = owners(owner, since).iter().any(|owner| !owner.metadata().is_deleting());
                 insist(write, is_alive, "adoption-by-deleted-owner", || {
                     format!("{} is deleted", owner.name())
@@ -100,6 +105,15 @@ mod tests {
         assert_eq!(trial.by("replicaset-controller").put(&owned(&set, near.clone())), "ok");
         assert_eq!(trial.put(&near), "release-despite-selector");
         assert_eq!(trial.put(&owned(&set, far)), "adoption-without-selector");
+    }
+
+    #[test]
+    fn owner_does_not_take_back_what_its_deletion_has_orphaned() {
+        let (set, orphan) = (workload("ReplicaSet", "a", json!({})), pod("p", json!({})));
+        let mut trial = Trial::of::<Ownership>(&[&set, &owned(&set, orphan.clone())]);
+        trial.patch(&set, json!({"metadata": {"deletionTimestamp": "2030-01-01T00:01:00Z"}}));
+        trial.wait(1).put(&orphan);
+        assert_eq!(trial.by("replicaset-controller").put(&owned(&set, orphan)), "adoption-by-deleted-owner");
     }
 
     #[test]

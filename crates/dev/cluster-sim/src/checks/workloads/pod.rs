@@ -27,6 +27,8 @@ pub(super) struct Lifecycle {
     reset: BTreeSet<String>,
     /// The pods of the last restored snapshot, which may be behind their nodes in any way.
     restored: BTreeSet<String>,
+    /// The pods that a user has reported as terminal. A status that their kubelet has already sent may undo that.
+    ended_by_user: BTreeSet<String>,
     /// Until when a kubelet's status patch may be overtaken by a later one. It has no resource version.
     reordered_until: Option<Timestamp>,
 }
@@ -46,6 +48,13 @@ fn delay_of_kubelets(fault: &Fault) -> Option<i64> {
 impl Rules for Lifecycle {
     fn write(&mut self, write: &Write, world: &World) -> Verdict {
         let Some((Some(old), new)) = write.of::<Pod>() else { return Ok(()) };
+        let is_by_user = write.sender().is_some_and(|sender| sender.component == Component::User);
+        if is_by_user && new.is_some_and(|new| phase(old).text() != phase(new).text()) {
+            self.ended_by_user.insert(old.uid().to_owned());
+        }
+        if self.ended_by_user.contains(old.uid()) {
+            return Ok(());
+        }
         if let Some(new) = new {
             self.progress(write, old, new, world)?;
         }
