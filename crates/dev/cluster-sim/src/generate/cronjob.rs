@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::builder::{Builder, merged};
 use super::workload::{self, Profile, Workload};
-use super::{job, pods};
+use super::{episodes, job, pods};
 use crate::actions::Action;
 
 pub(super) const CRON_JOB: Profile = Profile {
@@ -13,6 +13,7 @@ pub(super) const CRON_JOB: Profile = Profile {
     is_long_running: false,
     child: Some("Job"),
     moves: &[
+        (episodes::NAME, 4, |b, w| then_wait(b, w, episodes::play)),
         ("suspend", 4, |b, w| then_wait(b, w, job::suspend)),
         ("change a setting", 5, |b, w| {
             then_wait(b, w, |b, w| b.patch_spec(w.target(), b.dice.one_field(&settings())))
@@ -65,6 +66,10 @@ fn settings() -> Value {
 }
 
 fn schedule(b: &Builder) -> &'static str {
+    // It is valid, and never fires.
+    if b.dice.chance(0.04) {
+        return "0 0 31 2 *";
+    }
     b.dice.pick(&["* * * * *", "* * * * *", "* * * * *", "*/2 * * * *", "1,2,5 * * * *", "@every 90s"])
 }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::builder::{Builder, merged};
 use super::workload::{self, Profile, Workload};
-use super::{nodes, placement};
+use super::{episodes, nodes, placement};
 
 pub(super) const DAEMON_SET: Profile = Profile {
     kind: "DaemonSet",
@@ -12,6 +12,7 @@ pub(super) const DAEMON_SET: Profile = Profile {
     is_long_running: true,
     child: Some("ControllerRevision"),
     moves: &[
+        (episodes::NAME, 14, episodes::play),
         ("change the template", 7, workload::change_template),
         ("interrupt a rollout", 6, workload::interrupt_rollout),
         ("revert the template", 2, workload::revert_template),

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::builder::{Builder, merged};
+use super::episodes;
 use super::workload::{self, Move, Profile, Workload, replicas};
 use crate::actions::Action;
 
@@ -12,6 +13,7 @@ pub(super) const DEPLOYMENT: Profile = Profile {
     is_long_running: true,
     child: Some("ReplicaSet"),
     moves: &[
+        (episodes::NAME, 14, episodes::play),
         ("change the template", 8, workload::change_template),
         ("interrupt a rollout", 6, workload::interrupt_rollout),
         ("revert the template", 2, workload::revert_template),
@@ -19,6 +21,12 @@ pub(super) const DEPLOYMENT: Profile = Profile {
         ("restart", 1, workload::restart),
         ("scale", 7, workload::scale),
         ("scale down and up", 1, workload::scale_down_and_up),
+        ("scale in steps", 2, workload::scale_in_steps),
+        ("roll back by annotation", 1, |b, w| {
+            let annotations =
+                json!({"deprecated.deployment.rollback.to": b.dice.pick(&["0", "0", "1", "9"])});
+            b.act(Action::merge(w.target(), json!({"metadata": {"annotations": annotations}})));
+        }),
         ("change the strategy", 3, |b, w| b.patch_spec(w.target(), json!({"strategy": strategy(b)}))),
         ("change a setting", 2, |b, w| b.patch_spec(w.target(), b.dice.one_field(&settings()))),
         ("pause", 4, pause),
@@ -48,6 +56,8 @@ pub(super) const REPLICATION_CONTROLLER: Profile = Profile {
 };
 
 const REPLICA_MOVES: &[Move] = &[
+    (episodes::NAME, 8, episodes::play),
+    ("scale in steps", 3, workload::scale_in_steps),
     ("scale", 6, workload::scale),
     ("scale down and up", 2, workload::scale_down_and_up),
     ("change the template", 2, workload::change_template),
@@ -86,7 +96,7 @@ fn replica_set(b: &Builder, selector: Value, template: Value) -> Value {
 }
 
 fn strategy(b: &Builder) -> Value {
-    if b.dice.chance(0.3) {
+    if b.dice.chance(0.4) {
         return json!({"type": "Recreate", "rollingUpdate": null});
     }
     let surge = b.dice.one_of(&json!([0, 0, 1, 1, 2, 20, "1%", "50%", "100%"]));

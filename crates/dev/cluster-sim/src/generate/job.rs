@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::builder::{Builder, merged};
 use super::workload::{self, Profile, Workload};
-use super::{lifecycle, pods, template};
+use super::{episodes, lifecycle, pods, template};
 use crate::actions::Action;
 
 pub(super) const JOB: Profile = Profile {
@@ -13,6 +13,7 @@ pub(super) const JOB: Profile = Profile {
     is_long_running: false,
     child: None,
     moves: &[
+        (episodes::NAME, 12, episodes::play),
         ("change the parallelism", 5, change_parallelism),
         ("suspend", 5, suspend),
         ("delete a pod", 5, workload::delete_pod),
@@ -61,7 +62,7 @@ pub(super) fn spec(b: &Builder, mut template: Value) -> Value {
 
     let mut spec = dice.some_fields(&settings());
     spec["template"] = template;
-    spec["parallelism"] = dice.one_of(&json!([null, 1, 2, 2, 3, 3, 5]));
+    spec["parallelism"] = dice.one_of(&json!([null, null, 1, 2, 2, 3, 3, 5]));
     let completions = dice.pick(&[0, 1, 1, 2, 2, 3, 3, 3, 4, 4, 6, 6, 9]);
     if dice.chance(0.5) {
         spec = merged(spec, indexed(b, completions, restarts));

@@ -19,6 +19,7 @@ mod cronjob;
 mod daemonset;
 mod deployment;
 mod dice;
+mod episodes;
 mod faults;
 mod job;
 mod lifecycle;

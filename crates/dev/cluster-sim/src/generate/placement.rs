@@ -111,7 +111,7 @@ fn topology_spread(b: &mut Builder, w: &Workload, spec: &mut Value) {
 }
 
 fn tolerations(b: &mut Builder, _: &Workload, spec: &mut Value) {
-    let for_a_while = |key: &str| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": b.dice.pick(&[0, 5, 30])});
+    let for_a_while = |key: &str| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": b.dice.pick(&[0, 2, 2, 5, 5, 30, 30])});
     spec["tolerations"] = b.dice.one_of(&json!([
         [{"operator": "Exists"}],
         [{"key": TAINT, "operator": "Exists"}],

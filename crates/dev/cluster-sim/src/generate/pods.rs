@@ -6,8 +6,12 @@ use super::builder::{Builder, release};
 use super::workload::{self, Move, Profile, Workload};
 use super::{placement, template};
 use crate::actions::{Action, Propagation};
+use crate::program::MISSING_IMAGE;
 use crate::script::{Fault, Target};
 use crate::world::node_name;
+
+/// The condition in the `readinessGates` of templates.
+pub(super) const READINESS_GATE: &str = "sim.example/ready";
 
 pub(super) const POD: Profile = Profile {
     kind: "Pod",
@@ -51,21 +55,32 @@ pub(super) const MOVES: &[Move] = &[
     ("delete all pods", 2, |b, w| b.act(Action::delete(w.first("Pod"), b.any_policy()).for_all())),
     ("evict a pod", 3, |b, w| b.act(Action::Evict(w.any(b, "Pod")))),
     ("end a pod", 3, end),
+    ("shut a pod down", 2, shut_down),
     ("relabel a pod", 3, relabel),
-    ("hold a pod", 3, |b, w| {
-        let pod = w.any(b, "Pod");
-        b.hold(pod.clone());
-        b.delete(pod, Propagation::Background);
-        if b.dice.chance(0.5) {
-            b.pause();
-            b.act(release("Pod"));
-        }
-    }),
+    ("hold a pod", 3, hold),
     ("stray pod", 2, stray),
     ("deletion cost", 1, |b, w| {
         let cost = json!({"controller.kubernetes.io/pod-deletion-cost": b.dice.pick(&["-5", "5"])});
         b.act(Action::merge(w.any(b, "Pod"), json!({"metadata": {"annotations": cost}})));
     }),
+];
+
+/// What makes one pod differ from its siblings for some time.
+const DAMAGES: &[Move] = &[
+    ("end a pod", 4, end),
+    ("hold a pod", 2, hold),
+    ("break a pod's image", 2, |b, w| {
+        let container = json!({"name": "main", "image": MISSING_IMAGE});
+        b.act(Action::strategic(w.any(b, "Pod"), json!({"spec": {"containers": [container]}})));
+    }),
+    ("leave a replacement pending", 2, |b, w| {
+        for node in 0..b.setup.nodes {
+            b.act(Action::Cordon(node));
+            b.undo_later(Action::Uncordon(node));
+        }
+        workload::delete_pod(b, w);
+    }),
+    ("disturb a pod", 3, |b, w| b.dice.choose(MOVES)(b, w)),
 ];
 
 /// Competition for the resources of nodes.
@@ -82,6 +97,63 @@ pub(super) fn end(b: &mut Builder, w: &mut Workload) {
         b.fault(Fault::KillContainers { pod, exit_code: b.dice.pick(&[0, 0, 1, 42, 137]) });
     } else {
         b.patch_spec(pod, json!({"activeDeadlineSeconds": 1}));
+    }
+}
+
+/// Lets one pod or several finish their work now.
+pub(super) fn succeed(b: &mut Builder, w: &mut Workload) {
+    for _ in 0..if b.has_faults { b.dice.between(1..=3) } else { 0 } {
+        b.fault(Fault::KillContainers { pod: w.any(b, "Pod"), exit_code: 0 });
+    }
+}
+
+pub(super) fn damage(b: &mut Builder, w: &mut Workload) {
+    // No swarm leaves out pods that have ended, since no other move produces them in a long-running workload.
+    if b.dice.chance(0.35) { shut_down(b, w) } else { b.dice.choose(DAMAGES)(b, w) }
+}
+
+pub(super) fn force_delete_all(b: &mut Builder, w: &mut Workload) {
+    let (target, policy) = (w.first("Pod"), Propagation::Background);
+    b.act(Action::Delete { target, policy, grace_period: Some(0), all: true });
+}
+
+/// Opens and closes the readiness gates of single pods.
+pub(super) fn vary_readiness(b: &mut Builder, w: &mut Workload) {
+    if b.dice.chance(0.5) {
+        b.act(set_gate(w.first("Pod"), false).for_all());
+    }
+    for _ in 0..b.dice.between(2..=4) {
+        b.wait_seconds(1..=5);
+        b.act(set_gate(w.any(b, "Pod"), b.dice.chance(0.75)));
+    }
+}
+
+pub(super) fn set_gate(pod: Target, is_open: bool) -> Action {
+    let condition = json!({"type": READINESS_GATE, "status": if is_open { "True" } else { "False" }});
+    Action::subresource(pod, "status", json!({"status": {"conditions": [condition]}}))
+}
+
+/// Ends a pod that would run for ever, and leaves its object, as a node's shutdown or an eviction for pressure does.
+/// The simulated machines do neither, so the script reports it in the kubelet's place.
+fn shut_down(b: &mut Builder, w: &mut Workload) {
+    if !w.profile.is_long_running {
+        return end(b, w);
+    }
+    let conditions = json!([
+        {"type": "DisruptionTarget", "status": "True", "reason": "TerminationByKubelet"},
+        {"type": "Ready", "status": "False"},
+    ]);
+    let status = json!({"phase": b.dice.pick(&["Succeeded", "Failed"]), "conditions": conditions});
+    b.act(Action::subresource(w.any(b, "Pod"), "status", json!({"status": status})));
+}
+
+fn hold(b: &mut Builder, w: &mut Workload) {
+    let pod = w.any(b, "Pod");
+    b.hold(pod.clone());
+    b.delete(pod, Propagation::Background);
+    if b.dice.chance(0.5) {
+        b.pause();
+        b.act(release("Pod"));
     }
 }
 

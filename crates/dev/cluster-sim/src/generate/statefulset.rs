@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 
 use super::builder::{Builder, merged};
-use super::storage;
 use super::workload::{self, Profile, Workload, replicas};
+use super::{episodes, storage};
 use crate::actions::{Action, Propagation};
 use crate::script::Target;
 
@@ -14,6 +14,7 @@ pub(super) const STATEFUL_SET: Profile = Profile {
     is_long_running: true,
     child: Some("ControllerRevision"),
     moves: &[
+        (episodes::NAME, 14, episodes::play),
         ("change the template", 7, workload::change_template),
         ("interrupt a rollout", 6, workload::interrupt_rollout),
         ("revert the template", 2, workload::revert_template),
@@ -21,6 +22,11 @@ pub(super) const STATEFUL_SET: Profile = Profile {
         ("restart", 1, workload::restart),
         ("scale", 7, workload::scale),
         ("scale down and up", 3, workload::scale_down_and_up),
+        ("scale in steps", 1, workload::scale_in_steps),
+        ("remove a pod's identity", 1, |b, w| {
+            let labels = json!({"statefulset.kubernetes.io/pod-name": null});
+            b.act(Action::merge(w.any(b, "Pod"), json!({"metadata": {"labels": labels}})));
+        }),
         ("delete a pod", 4, workload::delete_pod),
         ("change the strategy", 4, |b, w| {
             let strategy = strategy(b, w);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::builder::{Builder, merged};
 use super::dice::Choice;
 use super::workload::Workload;
-use super::{placement, storage};
+use super::{placement, pods, storage};
 use crate::program::MISSING_IMAGE;
 use crate::world::node_name;
 
@@ -57,9 +57,9 @@ const DEFECTS: &[Defect] = &[
             json!({"name": "init", "image": "app", "args": ["run-for=1s", "exit=1"]}),
         );
     }),
-    ("too large", 2, |_, spec| main(spec)["resources"] = json!({"requests": {"cpu": "100"}})),
+    ("too large", 3, |_, spec| main(spec)["resources"] = json!({"requests": {"cpu": "100"}})),
     ("no matching node", 1, |_, spec| spec["nodeSelector"] = json!({"disk": "none"})),
-    ("forbidden sysctl", 2, |_, spec| {
+    ("forbidden sysctl", 3, |_, spec| {
         spec["securityContext"] = json!({"sysctls": [{"name": "kernel.msgmax", "value": "65536"}]});
     }),
     // The kubelet rejects what does not fit. One number beyond the last names a node that does not exist.
@@ -104,6 +104,13 @@ pub(super) fn base(b: &mut Builder, w: &Workload) -> Value {
     }
     if b.dice.chance(0.35) {
         stop_slowly(b, spec);
+    }
+    if b.dice.chance(0.4) {
+        argument(spec, "stop-code=0");
+    }
+    // Each pod then has a readiness of its own.
+    if w.profile.is_long_running && b.dice.chance(0.15) {
+        spec["readinessGates"] = json!([{"conditionType": pods::READINESS_GATE}]);
     }
     for _ in 0..b.dice.pick(&[0, 0, 1, 1, 2, 3]) {
         add_feature(b, w, &mut template);

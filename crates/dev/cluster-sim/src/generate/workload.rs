@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::builder::{Builder, merged};
 use super::dice::Choice;
-use super::{storage, template};
+use super::{episodes, pods, storage, template};
 use crate::actions::{Action, Propagation};
 use crate::script::Target;
 
@@ -80,6 +80,11 @@ impl Workload {
         json!({"matchLabels": self.labels()})
     }
 
+    /// Whether its pods are ready only while the script holds their gate open.
+    pub(super) fn is_gated(&self) -> bool {
+        !self.base["spec"]["readinessGates"].is_null()
+    }
+
     pub(super) fn exists(&self, b: &Builder) -> bool {
         b.exists(self.profile.kind, self.name)
     }
@@ -94,16 +99,39 @@ impl Workload {
     pub(super) fn create(&mut self, b: &mut Builder) {
         self.ensure_namespace(b);
         storage::ensure_claims(b, self);
+        let is_first = self.history.is_empty();
         let template = match self.history.last() {
             Some(last) if b.dice.chance(0.6) => last.clone(),
             _ => self.next_template(b),
         };
-        let manifest = (self.profile.manifest)(b, self, template);
+        let mut manifest = (self.profile.manifest)(b, self, template);
+        // Most timers depend on this field, so it is set more often than others.
+        if self.profile.is_long_running && b.dice.chance(if self.is_gated() { 0.7 } else { 0.2 }) {
+            manifest["spec"]["minReadySeconds"] = json!(b.dice.pick(&[5, 10, 14]));
+        }
         b.create(self.profile.kind, self.namespace, self.name, manifest);
+        self.open_gates(b);
+        // An episode shows most in a cluster that nothing else has disturbed.
+        if is_first && b.dice.chance(0.45) {
+            episodes::play_now(b, self);
+        }
+    }
+
+    /// Usually lets new pods become ready.
+    fn open_gates(&self, b: &mut Builder) {
+        if self.is_gated() && b.dice.chance(0.6) {
+            b.wait_seconds(1..=4);
+            b.act(pods::set_gate(self.first("Pod"), true).for_all());
+        }
     }
 
     /// A template that differs from all earlier ones.
     pub(super) fn next_template(&mut self, b: &mut Builder) -> Value {
+        let is_broken = b.dice.has("defects") && b.dice.chance(0.4);
+        self.variant(b, is_broken)
+    }
+
+    fn variant(&mut self, b: &mut Builder, is_broken: bool) -> Value {
         let mut template = self.base.clone();
         if !self.history.is_empty() {
             template["metadata"]["labels"]["version"] = json!(format!("v{}", self.history.len() + 1));
@@ -111,7 +139,7 @@ impl Workload {
                 template::add_feature(b, self, &mut template);
             }
         }
-        if b.dice.has("defects") && b.dice.chance(0.4) {
+        if is_broken {
             template::add_defect(b, &mut template);
             self.has_defect = true;
         }
@@ -123,6 +151,10 @@ impl Workload {
     pub(super) fn repair(&self, b: &mut Builder) {
         if !self.exists(b) || !self.has_defect {
             return;
+        }
+        // The broken state is judged too.
+        if b.dice.chance(0.4) {
+            episodes::rest(b);
         }
         if !self.profile.is_long_running {
             return b.delete(self.target(), Propagation::Background);
@@ -153,6 +185,15 @@ pub(super) fn scale(b: &mut Builder, w: &mut Workload) {
     });
 }
 
+/// Adds pods at intervals, so that their timers overlap.
+pub(super) fn scale_in_steps(b: &mut Builder, w: &mut Workload) {
+    let first = b.dice.between(1..=3);
+    for replicas in first..first + 3 {
+        b.patch_spec(w.target(), json!({"replicas": replicas}));
+        b.wait_seconds(1..=6);
+    }
+}
+
 pub(super) fn scale_down_and_up(b: &mut Builder, w: &mut Workload) {
     b.patch_spec(w.target(), json!({"replicas": b.dice.between(0..=1)}));
     b.short_pause();
@@ -161,6 +202,13 @@ pub(super) fn scale_down_and_up(b: &mut Builder, w: &mut Workload) {
 
 pub(super) fn change_template(b: &mut Builder, w: &mut Workload) {
     let template = w.next_template(b);
+    w.set_template(b, template);
+    w.open_gates(b);
+}
+
+/// Applies a template whose pods cannot run.
+pub(super) fn break_template(b: &mut Builder, w: &mut Workload) {
+    let template = w.variant(b, true);
     w.set_template(b, template);
 }
 
@@ -193,9 +241,7 @@ pub(super) fn restart(b: &mut Builder, w: &mut Workload) {
 pub(super) fn interrupt_rollout(b: &mut Builder, w: &mut Workload) {
     change_template(b, w);
     b.short_pause();
-    let others: Vec<_> =
-        w.profile.moves.iter().copied().filter(|(name, ..)| *name != "interrupt a rollout").collect();
-    b.dice.choose(&others)(b, w);
+    episodes::own_move(b, w);
 }
 
 /// Deletes one of the workload's pods, which lets a rollout with `OnDelete` proceed.
