@@ -43,6 +43,7 @@ pub mod node_lifecycle;
 pub mod node_summary;
 pub mod node_ttl;
 pub mod plan;
+pub mod pod_backoff;
 pub mod pod_certificate_cleaner;
 pub mod pod_gc;
 pub mod pod_labels;

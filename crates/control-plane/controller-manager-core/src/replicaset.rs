@@ -3,10 +3,13 @@
 //! Invariant: pods are created or deleted only after the cache has observed all of the owner's earlier creations and
 //! deletions (`View::settled`); the status is always updated.
 //! Matches upstream's replica_set.go: burst of 500, slow start, deletion order, status and ReplicaFailure.
+//! Unlike upstream, it backs off from pods that end at once, and deletes all but the newest of those that were rejected.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use isopod_api::kind::ApiObject;
 use isopod_api::release::Gate;
 use isopod_api::view::apps::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use isopod_api::view::core::{Pod, PodTemplateSpec, ReplicationController, ReplicationControllerStatus};
@@ -17,10 +20,13 @@ use crate::claim::claim;
 use crate::labels;
 use crate::meta::Meta;
 use crate::plan::{Action, Object, Plan, Step};
+use crate::pod_backoff::{Held, is_rejected};
 use crate::pods;
 
 /// The most pods created or deleted in one pass, so that one owner cannot occupy a worker for long.
 pub const BURST_REPLICAS: usize = 500;
+/// How many rejected pods stay for diagnosis, besides those that wait for their replacement.
+const REJECTED_KEPT: usize = 10;
 
 /// An owner of identical pods: a ReplicaSet or a ReplicationController.
 pub trait Replicated: Object + Send + Sync + 'static {
@@ -95,6 +101,13 @@ pub struct View {
     pub related: Vec<Arc<Pod>>,
     /// The cache has caught up with this owner's earlier writes.
     pub settled: bool,
+    /// Failed pods whose replacement waits for its back-off.
+    pub held: Held,
+}
+
+/// All pods share one back-off.
+pub fn slot_of(_: &Pod) -> &str {
+    ""
 }
 
 /// Reconciles one ReplicaSet or ReplicationController.
@@ -103,22 +116,29 @@ pub fn reconcile<O: Replicated>(owner: &Arc<O>, view: View, now: Timestamp) -> P
     // A terminating pod is counted while it matches, but never released.
     let counts =
         |pod: &Pod| pods::is_active(pod) || (pods::is_terminating(pod) && owner.selects(pod.labels()));
-    let live: Vec<_> = view.pods.into_iter().filter(|pod| counts(pod)).collect();
+    let (live, ended): (Vec<_>, Vec<_>) = view.pods.into_iter().partition(|pod| counts(pod));
     let mut claimed = claim(owner.as_ref(), &live, |pod| owner.selects(pod.labels()), None);
     let claims = claimed.actions.len();
     plan.steps.extend(claimed.step());
     let (active, terminating): (Vec<_>, Vec<_>) = claimed.owned.into_iter().partition(|pod| !pod.deleting());
 
     let wanted = usize::try_from(owner.replicas()).unwrap_or(0);
+    let mut surplus = active.len() > wanted;
     if view.settled && !owner.deleting() {
+        // The replacements of held pods are not wanted yet.
+        let held: usize = view.held.values().map(BTreeSet::len).sum();
+        let wanted = wanted - held.min(wanted.saturating_sub(active.len()));
         plan.steps.extend(manage(owner.as_ref(), &active, &view.related, wanted, now));
+        if active.len() == wanted {
+            plan.steps.extend(prune(owner.as_ref(), ended, &view.held));
+            surplus = true;
+        }
     }
     if let Some(after) = pods::next_availability(&active, owner.min_ready_seconds(), now) {
         plan.requeue(after);
     }
 
     let owner = owner.clone();
-    let surplus = active.len() > wanted;
     plan.then = Some(Box::new(move |outcome| {
         let error = outcome.failures.first().map(|error| error.message.clone());
         if error.is_some() && outcome.results.len() <= claims {
@@ -159,6 +179,19 @@ fn manage<O: Replicated>(
         pods::sort_for_deletion(&mut candidates, &rank, now);
     }
     Some(Step::All(candidates[..surplus].iter().map(|pod| pods::delete(owner, pod.as_ref())).collect()))
+}
+
+/// Deletes the oldest rejected pods, which would otherwise pile up to the garbage collector's threshold.
+fn prune<O: Replicated>(owner: &O, mut ended: Vec<Arc<Pod>>, held: &Held) -> Option<Step> {
+    ended.retain(|pod| {
+        let is_held = held.values().any(|uids| uids.contains(pod.uid()));
+        let is_own = pod.controlled_by(owner.uid()) && owner.selects(pod.labels());
+        is_rejected(pod) && is_own && !pod.deleting() && !is_held
+    });
+    ended.sort_by_key(|pod| Reverse(pod.created()));
+    let oldest = ended.iter().skip(REJECTED_KEPT).take(BURST_REPLICAS);
+    let all: Vec<_> = oldest.map(|pod| Action::delete(pod.as_ref())).collect();
+    (!all.is_empty()).then_some(Step::All(all))
 }
 
 /// The status update, if the status changed.
@@ -245,7 +278,7 @@ mod tests {
 
     fn check(replicas: i64, pods: Vec<Arc<Pod>>, settled: bool, want: Expect) {
         let now = "2026-01-01T01:00:00Z".parse().unwrap();
-        let view = View { related: pods.clone(), pods, settled };
+        let view = View { related: pods.clone(), pods, settled, ..View::default() };
         let mut plan = reconcile(&set(replicas), view, now);
         let then = plan.then.take().unwrap();
         let mut text = describe(&plan);
@@ -337,6 +370,25 @@ mod tests {
         let view = View { pods: vec![pod("orphan", None, "web", true)], settled: true, ..View::default() };
         let plan = reconcile(&set(2), view, Timestamp::UNIX_EPOCH);
         assert!(plan.then.unwrap()(&refused(&["denied"])).is_idle());
+    }
+
+    #[test]
+    fn only_held_pods_wait_and_the_oldest_rejected_ones_are_deleted() {
+        let rejected = |second: i64| {
+            let mut pod = pod(&format!("p{second}"), Some("u1"), "web", false).as_ref().clone();
+            let created = crate::meta::plus_seconds(Timestamp::UNIX_EPOCH, second);
+            pod.metadata_mut().set(ObjectMeta::CREATION_TIMESTAMP, created);
+            Arc::new(pod.with(Pod::STATUS, json!({"phase": "Failed"})))
+        };
+        let writes = |replicas| {
+            let held = Held::from([(String::new(), ["p12".to_owned()].into())]);
+            let view =
+                View { pods: (1..=12).map(rejected).collect(), held, settled: true, ..View::default() };
+            let plan = reconcile(&set(replicas), view, Timestamp::UNIX_EPOCH);
+            (plan.actions().count(), describe(&plan))
+        };
+        assert_eq!(writes(1), (1, "all: delete pods/p1\n".to_owned()));
+        assert_eq!(writes(3).0, 2);
     }
 
     #[test]

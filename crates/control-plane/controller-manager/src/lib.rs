@@ -16,6 +16,7 @@ mod names;
 mod own_writes;
 mod owner_graph;
 mod pacing;
+mod pod_backoffs;
 mod projection;
 mod request;
 mod selectors;

@@ -9,15 +9,13 @@ mod rollout;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::View as _;
 use isopod_api::view::apps::{ControllerRevision, DaemonSet, DaemonSetSpec, DaemonSetStatus};
 use isopod_api::view::core::{Pod, PodPhase, TaintEffect, Toleration};
-use isopod_backoff::Exponential;
 use isopod_rules::node_affinity::NodeAffinity;
 use isopod_rules::taints::untolerated;
 use jiff::Timestamp;
@@ -25,16 +23,15 @@ use jiff::Timestamp;
 use crate::claim::claim;
 use crate::history::REVISION_HASH;
 use crate::labels;
-use crate::meta::{Meta, reference, until};
+use crate::meta::{Meta, reference};
 use crate::node_summary::NodeSummary;
 use crate::plan::{Action, Event, Plan, Step};
+use crate::pod_backoff::Held;
 use crate::pods;
 use pod::{target_node, tolerations};
 
 /// The most pods created or deleted in one pass.
 const BURST: usize = 250;
-const FAILURE_PAUSE_MIN: Duration = Duration::from_secs(1);
-const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(15 * 60);
 
 /// The cluster state that one DaemonSet is reconciled against.
 #[derive(Debug, Default)]
@@ -47,29 +44,13 @@ pub struct View {
     pub revisions: Vec<Arc<ControllerRevision>>,
     /// The cache has caught up with this set's earlier creations and deletions.
     pub settled: bool,
+    /// Failed pods whose replacement waits for its back-off.
+    pub held: Held,
 }
 
-/// Pod failures per node, for a backoff that keeps a broken DaemonSet from churning.
-#[derive(Debug, Default)]
-pub struct Failures(HashMap<String, (u32, Timestamp)>);
-
-impl Failures {
-    /// The remaining backoff before a failed pod may be replaced. Starts the next backoff if none remains.
-    fn pause(&mut self, key: String, now: Timestamp) -> Duration {
-        let entry = self.0.get(&key).copied();
-        if let Some((count, at)) = entry {
-            let end = at.saturating_add(Exponential::new(FAILURE_PAUSE_MIN, FAILURE_PAUSE_MAX).delay(count));
-            let left = until(end.unwrap_or(now), now);
-            if !left.is_zero() {
-                return left;
-            }
-        }
-        let stale = |at: Timestamp| until(now, at) > 2 * FAILURE_PAUSE_MAX;
-        let count = entry.filter(|(_, at)| !stale(*at)).map_or(0, |(count, _)| count + 1);
-        self.0.retain(|_, (_, at)| !stale(*at));
-        self.0.insert(key, (count, now));
-        Duration::ZERO
-    }
+/// Each node has its own back-off.
+pub fn slot_of(pod: &Pod) -> &str {
+    target_node(pod).unwrap_or_default()
 }
 
 struct Pass<'a> {
@@ -89,7 +70,7 @@ struct Pass<'a> {
 }
 
 /// Reconciles one DaemonSet.
-pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now: Timestamp) -> Plan {
+pub fn reconcile(set: &Arc<DaemonSet>, view: View, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     let spec = set.spec();
     if labels::is_empty(spec.selector()) {
@@ -142,9 +123,11 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, failures: &mut Failures, now:
     };
     plan.steps.extend(pass.relabelled());
     if view.settled {
-        let (mut create, mut delete) = pass.manage(failures, &mut plan);
+        let (mut create, mut delete) = pass.manage(&view.held, &mut plan);
+        create.retain(|node| !view.held.contains_key(node));
         if create.is_empty() && delete.is_empty() && pass.is_rolling() {
             (create, delete) = pass.roll();
+            create.retain(|node| !view.held.contains_key(node));
         }
         plan.steps.extend(pass.steps(&create, &delete));
         plan.steps.extend(
@@ -202,7 +185,7 @@ impl Pass<'_> {
     }
 
     /// Nodes that need a pod and pods that must go.
-    fn manage(&self, failures: &mut Failures, plan: &mut Plan) -> (Vec<String>, Vec<Arc<Pod>>) {
+    fn manage(&self, held: &Held, plan: &mut Plan) -> (Vec<String>, Vec<Arc<Pod>>) {
         let (mut create, mut delete) = (Vec::new(), Vec::new());
         for node in &self.nodes {
             let (should_run, may_stay) = self.wants(node);
@@ -210,7 +193,7 @@ impl Pass<'_> {
             if should_run && present.is_empty() {
                 create.push(node.name.clone());
             } else if may_stay {
-                self.manage_node_pods(node, should_run, present, failures, plan, &mut create, &mut delete);
+                self.manage_node_pods(node, should_run, present, held, plan, &mut create, &mut delete);
             } else {
                 delete.extend(present.iter().filter(|pod| !pod.deleting()).cloned());
             }
@@ -232,7 +215,7 @@ impl Pass<'_> {
         node: &NodeSummary,
         should_run: bool,
         present: &[Arc<Pod>],
-        failures: &mut Failures,
+        held: &Held,
         plan: &mut Plan,
         create: &mut Vec<String>,
         delete: &mut Vec<Arc<Pod>>,
@@ -242,13 +225,8 @@ impl Pass<'_> {
         for pod in present.iter().filter(|pod| !pod.deleting()) {
             let place = format!("{}/{} on node {}", pod.namespace(), pod.name(), node.name);
             match pods::phase(pod).get() {
+                Some(PodPhase::Failed | PodPhase::Succeeded) if held.contains_key(&node.name) => {}
                 Some(PodPhase::Failed) => {
-                    let key = format!("{}/{}/{}", self.set.uid(), self.set.generation(), node.name);
-                    let pause = failures.pause(key, self.now);
-                    if !pause.is_zero() {
-                        plan.requeue(pause);
-                        continue;
-                    }
                     let text = format!("Found failed daemon pod {place}, will try to kill it");
                     plan.note(Event::warning(about(), "FailedDaemonPod", text));
                     delete.push(pod.clone());

@@ -57,9 +57,10 @@ impl World {
                 pods: self.pods.clone(),
                 revisions: self.revisions.clone(),
                 settled: true,
+                held: Held::new(),
             };
             let now = "2026-01-01T01:00:00Z".parse().unwrap();
-            let plan = reconcile(&Arc::new(self.set.clone()), view, &mut Failures::default(), now);
+            let plan = reconcile(&Arc::new(self.set.clone()), view, now);
             if plan.is_idle() {
                 return;
             }
@@ -190,19 +191,6 @@ fn surging_keeps_the_old_pod_until_the_new_one_is_available() {
         delete ds-1
         status desired=3 current=3 ready=3 available=3 updated=3 mis=0
     "#]]);
-}
-
-#[test]
-fn failed_pods_are_replaced_with_exponential_backoff() {
-    let mut failures = Failures::default();
-    let at = |seconds: i64| crate::meta::plus_seconds(Timestamp::UNIX_EPOCH, seconds);
-    let mut replaced = Vec::new();
-    for second in 0..40 {
-        if failures.pause("n".to_owned(), at(second)).is_zero() {
-            replaced.push(second);
-        }
-    }
-    assert_eq!(replaced, [0, 1, 3, 7, 15, 31]);
 }
 
 #[test]

@@ -31,6 +31,7 @@ use crate::history::{self, REVISION_HASH};
 use crate::labels;
 use crate::meta::{Meta, reference};
 use crate::plan::{Action, ApiError, Event, Plan, Step, Tail};
+use crate::pod_backoff::Held;
 use crate::pods;
 use pod::revision_of;
 use revisions::Revision;
@@ -51,6 +52,13 @@ pub struct View {
     /// Whether an update may replace up to `maxUnavailable` pods at once (upstream's feature gate
     /// `MaxUnavailableStatefulSet`).
     pub max_unavailable: bool,
+    /// Failed pods whose replacement waits for its back-off.
+    pub held: Held,
+}
+
+/// Each ordinal has its own back-off.
+pub fn slot_of(pod: &Pod) -> &str {
+    pod.name()
 }
 
 struct Pass<'a> {
@@ -97,7 +105,7 @@ pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
     let mut pass = Pass::new(set, spec, &view.claims, current, update, claimed.owned, now);
     pass.complete_rollout();
     let observed = pass.report();
-    if !set.deleting() && pass.scale(&mut plan) {
+    if !set.deleting() && pass.scale(&view.held, &mut plan) {
         pass.update_pods(view.max_unavailable, &mut plan);
     }
     let live: BTreeSet<&str> = pass

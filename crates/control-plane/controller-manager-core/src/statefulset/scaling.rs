@@ -1,15 +1,14 @@
 //! Creates, repairs and removes the pods of a StatefulSet: one at a time, or under `Parallel` in growing batches.
 
+use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Pod, PodPhase};
 
 use super::{Pass, pod};
-use crate::meta::{Meta, plus_seconds, until};
+use crate::meta::Meta;
 use crate::plan::{Action, Event, Plan, Step, Tail, Tolerate};
+use crate::pod_backoff::Held;
 use crate::pods;
 
-/// The minimum age of a finished pod before it is replaced. Otherwise a pod that its node keeps rejecting would be
-/// recreated in a tight loop.
-const REPLACED_AFTER_SECONDS: i64 = 2;
 /// The most replicas in one batch.
 const BATCH_MAX: usize = 500;
 
@@ -38,7 +37,7 @@ impl Batch {
 
 impl Pass<'_> {
     /// Scales the set. Returns whether the pass may go on to update pods.
-    pub(super) fn scale(&self, plan: &mut Plan) -> bool {
+    pub(super) fn scale(&self, held: &Held, plan: &mut Plan) -> bool {
         // Unlike upstream, this comes first: no unready pod and no refused write may leave a claim to be deleted
         // against the policy.
         let releases = self.release_claims();
@@ -51,7 +50,7 @@ impl Pass<'_> {
             let end = (next + size).min(self.replicas.len());
             let (mut batch, mut waits) = (Batch::default(), false);
             for place in next..end {
-                waits |= self.reconcile_replica(place, &mut batch, plan);
+                waits |= self.reconcile_replica(place, held, &mut batch);
             }
             batch.add_to(plan);
             if !self.is_ordered() {
@@ -74,17 +73,17 @@ impl Pass<'_> {
     }
 
     /// Reconciles one replica. Returns whether the `OrderedReady` policy must wait for it.
-    fn reconcile_replica(&self, place: usize, batch: &mut Batch, plan: &mut Plan) -> bool {
+    fn reconcile_replica(&self, place: usize, held: &Held, batch: &mut Batch) -> bool {
         let ordinal = self.start() + i64::try_from(place).unwrap_or(i64::MAX);
+        let is_held = || held.contains_key(&format!("{}-{ordinal}", self.set.name()));
         let Some(pod) = &self.replicas[place] else {
-            self.create(place, ordinal, batch);
+            if !is_held() {
+                self.create(place, ordinal, batch);
+            }
             return true;
         };
         if pods::is_terminal(pod) {
-            let due = pod.created().map(|at| until(plus_seconds(at, REPLACED_AFTER_SECONDS), self.now));
-            if let Some(pause) = due.filter(|pause| !pause.is_zero() && !pod.deleting()) {
-                plan.requeue(pause);
-            } else if !pod.deleting() {
+            if !pod.deleting() && !is_held() {
                 batch.first.push(self.delete(pod));
             }
             return true;

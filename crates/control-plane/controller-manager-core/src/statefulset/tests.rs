@@ -9,7 +9,6 @@ use isopod_api::view::meta::ObjectMeta;
 use isopod_api::{Value, json};
 
 use super::*;
-use crate::meta::plus_seconds;
 use crate::plan::Write;
 
 struct World {
@@ -46,6 +45,7 @@ impl World {
                 revisions: self.revisions.clone(),
                 settled: true,
                 max_unavailable: self.max_unavailable,
+                ..View::default()
             };
             let plan = reconcile(&Arc::new(self.set.clone()), view, "2026-01-01T01:00:00Z".parse().unwrap());
             let idle = plan.is_idle();
@@ -280,22 +280,20 @@ fn pvcs_are_created_and_follow_the_retention_policy_on_scale_down() {
 }
 
 #[test]
-fn pod_that_fails_immediately_is_recreated_after_a_delay() {
+fn an_ordinal_in_back_off_is_neither_deleted_nor_created() {
     let mut w = world(json!({"replicas": 1}));
     w.settle();
-    let now: Timestamp = "2026-01-01T01:00:00Z".parse().unwrap();
-    let check = |age_seconds: i64| {
-        let mut pod = w.pods["db-0"].clone();
-        pod.metadata_mut().set(ObjectMeta::CREATION_TIMESTAMP, plus_seconds(now, -age_seconds));
-        pod.status_mut().set(PodStatus::PHASE, PodPhase::Failed);
-        let (pods, revisions) = (vec![Arc::new(pod)], w.revisions.clone());
-        let view = View { pods, revisions, settled: true, ..View::default() };
-        let plan = reconcile(&Arc::new(w.set.clone()), view, now);
-        let deletes = plan.actions().any(|action| matches!(action.write, Write::Delete { .. }));
-        (deletes, plan.requeue_after)
-    };
-    assert_eq!(check(0), (false, Some(std::time::Duration::from_secs(2))));
-    assert_eq!(check(2), (true, None));
+    let mut failed = w.pods["db-0"].clone();
+    failed.status_mut().set(PodStatus::PHASE, PodPhase::Failed);
+    for pods in [vec![Arc::new(failed)], vec![]] {
+        for (name, is_written) in [("db-0", false), ("db-1", true)] {
+            let held = Held::from([(name.to_owned(), BTreeSet::new())]);
+            let (pods, revisions) = (pods.clone(), w.revisions.clone());
+            let view = View { pods, revisions, held, settled: true, ..View::default() };
+            let plan = reconcile(&Arc::new(w.set.clone()), view, Timestamp::UNIX_EPOCH);
+            assert_eq!(plan.actions().any(|action| action.write.target().name == "db-0"), is_written);
+        }
+    }
 }
 
 #[test]

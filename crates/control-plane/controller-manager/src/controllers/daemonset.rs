@@ -1,19 +1,17 @@
 //! Runs the DaemonSet controller, triggered by changes to pods, ControllerRevisions and nodes.
 
-use std::sync::Arc;
-
 use isopod_api::kind::ApiObject;
 use isopod_api::view::apps::{ControllerRevision, DaemonSet};
 use isopod_api::view::core::{Node, Pod};
 use isopod_client::Change;
-use isopod_controller_manager_core::daemonset::{Failures, View, reconcile};
+use isopod_controller_manager_core::daemonset::{View, reconcile, slot_of};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
-use parking_lot::Mutex;
 
 use super::revisions::confirm;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
+use crate::pod_backoffs::PodBackoffs;
 use crate::projection::NodeSummaries;
 use crate::selectors::{candidates, index_owners, wake_adopters};
 
@@ -37,6 +35,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     control.component("daemonset-controller");
     control.of_remembering(&sets);
     control.remembers(&pods);
+    let backoffs = PodBackoffs::follow::<DaemonSet>(context, &mut control, &pods, slot_of);
     control.owns::<DaemonSet, Pod>(&pods, wake_adopters(&sets));
     control.owns::<DaemonSet, ControllerRevision>(&revisions, wake_adopters(&sets));
     let all = sets.store();
@@ -50,22 +49,32 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     });
     let (sets, pods, pacing) = (sets.store(), pods.store(), control.pacing());
     let (revisions, context) = (revisions.store(), context.clone());
-    let failures: Arc<Mutex<Failures>> = Arc::default();
     Some(control.run_with_reads(move |key, settled, client| {
         let (sets, pods, nodes, pacing) = (sets.clone(), pods.clone(), summaries.clone(), pacing.clone());
-        let (revisions, failures, context) = (revisions.clone(), failures.clone(), context.clone());
+        let (revisions, backoffs, context) = (revisions.clone(), backoffs.clone(), context.clone());
         async move {
-            let Some(set) = sets.get(&key) else { return Ok(Plan::nothing()) };
+            let Some(set) = sets.get(&key) else {
+                backoffs.forget(&key);
+                return Ok(Plan::nothing());
+            };
+            let pods = candidates(&pods, set.as_ref());
+            let backoff = backoffs.decide(&key, set.as_ref(), &pods, context.now());
             let decide = |revisions| {
-                let view =
-                    View { nodes: nodes.list(), pods: candidates(&pods, set.as_ref()), revisions, settled };
+                let view = View {
+                    nodes: nodes.list(),
+                    pods: pods.clone(),
+                    revisions,
+                    settled,
+                    held: backoff.held.clone(),
+                };
                 let objects = view.nodes.len().max(view.pods.len());
-                let plan = reconcile(&set, view, &mut failures.lock(), context.now());
+                let plan = reconcile(&set, view, context.now());
                 pacing.planned(&key, objects, settled, &plan);
                 plan
             };
             let cached = candidates(&revisions, set.as_ref());
-            confirm(&client, set.namespace(), set.spec().selector(), cached, decide).await
+            let plan = confirm(&client, set.namespace(), set.spec().selector(), cached, decide).await?;
+            Ok(backoff.amend(plan))
         }
     }))
 }

@@ -6,10 +6,11 @@ use isopod_client::Informer;
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
-use isopod_controller_manager_core::replicaset::{Replicated, View, reconcile};
+use isopod_controller_manager_core::replicaset::{Replicated, View, reconcile, slot_of};
 
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
+use crate::pod_backoffs::PodBackoffs;
 use crate::selectors::{Selecting, candidates, index_owners, wake_adopters};
 
 pub(crate) fn register_replica_sets(context: &Context) -> Option<Running> {
@@ -43,11 +44,15 @@ where
     let mut control = ControlLoop::new(context, queue, account);
     control.of_remembering(owners);
     control.remembers(&pods);
+    let backoffs = PodBackoffs::follow::<O>(context, &mut control, &pods, slot_of);
     control.owns::<O, Pod>(&pods, wake_adopters(owners));
     let pacing = control.pacing();
     let (owners, pods, context) = (owners.store(), pods.store(), context.clone());
     control.run(move |key, settled| {
-        let Some(owner) = owners.get(key) else { return Plan::nothing() };
+        let Some(owner) = owners.get(key) else {
+            backoffs.forget(key);
+            return Plan::nothing();
+        };
         let mine = candidates(&pods, owner.as_ref());
         let mut related = Vec::new();
         let shrinking = mine.len() > usize::try_from(owner.replicas()).unwrap_or(0);
@@ -62,7 +67,9 @@ where
             }
         }
         let objects = mine.len() + related.len();
-        let plan = reconcile(&owner, View { pods: mine, related, settled }, context.now());
+        let backoff = backoffs.decide(key, owner.as_ref(), &mine, context.now());
+        let view = View { pods: mine, related, settled, held: backoff.held.clone() };
+        let plan = backoff.amend(reconcile(&owner, view, context.now()));
         pacing.planned(key, objects, settled, &plan);
         plan
     })

@@ -9,11 +9,12 @@ use isopod_api::view::core::{PersistentVolumeClaim, Pod};
 use isopod_client::ObjectKey;
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_controller_manager_core::plan::Plan;
-use isopod_controller_manager_core::statefulset::{View, claim_names, reconcile, uses_claim};
+use isopod_controller_manager_core::statefulset::{View, claim_names, reconcile, slot_of, uses_claim};
 
 use super::revisions::confirm;
 use crate::context::Context;
 use crate::control_loop::{ControlLoop, Running};
+use crate::pod_backoffs::PodBackoffs;
 use crate::selectors::{candidates, index_owners, wake_adopters};
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
@@ -27,6 +28,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 
     let mut control = ControlLoop::new(context, "statefulset", "statefulset-controller");
     control.of_remembering(&sets);
+    let backoffs = PodBackoffs::follow::<StatefulSet>(context, &mut control, &pods, slot_of);
     control.owns::<StatefulSet, Pod>(&pods, wake_adopters(&sets));
     control.owns::<StatefulSet, ControllerRevision>(&revisions, wake_adopters(&sets));
     control.remembers(&pods);
@@ -43,10 +45,16 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     Some(control.run_with_reads(move |key, settled, client| {
         let (sets, pods, claims) = (sets.clone(), pods.clone(), claims.clone());
         let (revisions, context, pacing) = (revisions.clone(), context.clone(), pacing.clone());
+        let backoffs = backoffs.clone();
         async move {
-            let Some(set) = sets.get(&key) else { return Ok(Plan::nothing()) };
+            let Some(set) = sets.get(&key) else {
+                backoffs.forget(&key);
+                return Ok(Plan::nothing());
+            };
+            let pods = candidates(&pods, set.as_ref());
+            let backoff = backoffs.decide(&key, set.as_ref(), &pods, context.now());
             let decide = |revisions| {
-                let pods = candidates(&pods, set.as_ref());
+                let (pods, held) = (pods.clone(), backoff.held.clone());
                 pacing.urgent(&key, pods.len());
                 let controlled = claims.by_index(BY_CONTROLLER_UID, set.uid());
                 let controlled = controlled.into_iter().filter(|claim| claim.namespace() == set.namespace());
@@ -56,10 +64,15 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
                     .chain(controlled.map(|claim| (claim.name().to_owned(), claim)))
                     .collect();
                 let max_unavailable = Gate::MaxUnavailableStatefulSet.is_on();
-                reconcile(&set, View { pods, claims, revisions, settled, max_unavailable }, context.now())
+                reconcile(
+                    &set,
+                    View { pods, claims, revisions, settled, max_unavailable, held },
+                    context.now(),
+                )
             };
             let cached = candidates(&revisions, set.as_ref());
-            confirm(&client, set.namespace(), set.spec().selector(), cached, decide).await
+            let plan = confirm(&client, set.namespace(), set.spec().selector(), cached, decide).await?;
+            Ok(backoff.amend(plan))
         }
     }))
 }

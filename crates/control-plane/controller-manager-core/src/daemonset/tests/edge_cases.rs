@@ -25,13 +25,8 @@ impl World {
 
     fn plan(&self, settled: bool) -> Plan {
         let (nodes, pods, revisions) = (self.nodes.clone(), self.pods.clone(), self.revisions.clone());
-        let view = View { nodes, pods, revisions, settled };
-        reconcile(
-            &Arc::new(self.set.clone()),
-            view,
-            &mut Failures::default(),
-            "2026-01-01T01:00:00Z".parse().unwrap(),
-        )
+        let view = View { nodes, pods, revisions, settled, held: Held::new() };
+        reconcile(&Arc::new(self.set.clone()), view, "2026-01-01T01:00:00Z".parse().unwrap())
     }
 
     /// The pod writes of the next pass.
@@ -69,6 +64,21 @@ fn with_surge_a_failed_pod_is_replaced_at_once_and_deleted_even_if_that_fails() 
     let mut w = settled(json!({"maxSurge": 1, "maxUnavailable": 0}));
     w.set_phase(0, "Failed");
     assert_eq!(w.pod_writes(), ["slow: create pods/", "regardless: delete pods/ds-0"]);
+}
+
+#[test]
+fn a_node_in_back_off_keeps_its_finished_pod_and_gets_no_other() {
+    for phase in [Some("Failed"), Some("Succeeded"), None] {
+        let mut w = settled(json!({"maxSurge": 1, "maxUnavailable": 0}));
+        match phase {
+            Some(phase) => w.set_phase(0, phase),
+            None => drop(w.pods.remove(0)),
+        }
+        let held = Held::from([("n1".to_owned(), BTreeSet::new())]);
+        let view = View { nodes: w.nodes, pods: w.pods, revisions: w.revisions, settled: true, held };
+        let plan = crate::plan::describe(&reconcile(&Arc::new(w.set), view, Timestamp::UNIX_EPOCH));
+        assert!(!plan.contains(" pods/"), "{plan}");
+    }
 }
 
 #[test]

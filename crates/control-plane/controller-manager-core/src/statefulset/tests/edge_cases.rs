@@ -35,7 +35,14 @@ impl World {
     fn plan(&self) -> Plan {
         let pods = self.pods.values().cloned().map(Arc::new).collect();
         let (claims, revisions) = (self.claims.clone(), self.revisions.clone());
-        let view = View { pods, claims, revisions, settled: true, max_unavailable: self.max_unavailable };
+        let view = View {
+            pods,
+            claims,
+            revisions,
+            settled: true,
+            max_unavailable: self.max_unavailable,
+            ..View::default()
+        };
         reconcile(&Arc::new(self.set.clone()), view, "2026-01-01T01:00:00Z".parse().unwrap())
     }
 

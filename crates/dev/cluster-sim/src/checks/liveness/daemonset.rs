@@ -7,7 +7,6 @@ use isopod_rules::node_affinity::NodeAffinity;
 use isopod_rules::pod::{is_available, is_ready, is_terminal};
 use isopod_rules::{labels, taints};
 
-use super::calm::RETRY_MAX;
 use super::owner::{self, REVISION_LABEL, Round, count, scaled};
 use super::report::{Report, Urgency};
 use super::{outlook, refusal};
@@ -176,20 +175,11 @@ fn judge_sites(set: &DaemonSet, sites: &[&Site<'_>], world: &World, report: &mut
             format_args!("has too many pods for {name}"),
         );
         if pods.iter().any(|pod| is_terminal(pod)) {
-            report.add(
-                Urgency::BackOff(RETRY_MAX),
-                "replaces-pod",
-                format_args!("keeps a pod for {name} that has ended"),
-            );
+            report.add(Urgency::Due, "replaces-pod", format_args!("keeps a pod for {name} that has ended"));
             is_whole = false;
         } else if *is_eligible && new.is_empty() && old.is_empty() && (pods.is_empty() || surges) {
             if !may_be_refused {
-                let urgency = if outlook::may_be_rejected(template) {
-                    Urgency::BackOff(RETRY_MAX)
-                } else {
-                    Urgency::Due
-                };
-                report.add(urgency, "creates-pod", format_args!("has no pod for {name}"));
+                report.add(Urgency::Due, "creates-pod", format_args!("has no pod for {name}"));
             }
             is_whole = false;
         }

@@ -9,6 +9,7 @@ pub(super) mod outlook;
 mod placement;
 mod refusal;
 mod report;
+mod setbacks;
 
 mod budget;
 mod cronjob;
@@ -51,6 +52,7 @@ pub(super) fn all() -> Vec<Box<dyn Check>> {
 #[derive(Default)]
 struct Liveness {
     calm: Calm,
+    setbacks: setbacks::Setbacks,
     sampled: Timestamp,
     /// Since when every sample has had a finding, by its rule and its subject.
     open: BTreeMap<(String, String), Timestamp>,
@@ -71,6 +73,9 @@ impl Liveness {
             cronjob::judge(cron, self.calm.since(), world, report)
         });
         judge_all(world, &mut findings, budget::judge);
+        for finding in &mut findings {
+            self.setbacks.excuse(finding, world.now);
+        }
         findings
     }
 
@@ -102,6 +107,9 @@ impl Liveness {
 impl Check for Liveness {
     fn observe(&mut self, occurrence: &Occurrence, world: &World) -> Verdict {
         self.calm.observe(occurrence, world);
+        if let Occurrence::Write(write) = occurrence {
+            self.setbacks.observe(write, world.now);
+        }
         if !self.calm.has_recovered(world) {
             self.open.clear();
             return Ok(());

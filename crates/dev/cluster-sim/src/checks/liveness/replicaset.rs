@@ -5,12 +5,11 @@ use isopod_api::view::View;
 use isopod_api::view::apps::ReplicaSet;
 use isopod_api::view::core::{Pod, ReplicationController};
 use isopod_rules::labels;
-use isopod_rules::pod::{is_available, is_ready, is_terminal};
+use isopod_rules::pod::{is_available, is_ready};
 
-use super::calm::RETRY_MAX;
 use super::owner::{self, count};
+use super::refusal;
 use super::report::{Report, Urgency};
-use super::{outlook, refusal};
 use crate::world::World;
 
 pub(super) fn judge(set: &ReplicaSet, world: &World, report: &mut Report<'_>) {
@@ -45,13 +44,10 @@ fn judge_replicas(set: &ReplicaSet, world: &World, report: &mut Report<'_>) {
     if have >= wanted {
         report.require(have == wanted, "scales-down", problem);
         report.status("ReplicaFailure", reports_failure(set), false);
-    } else if outlook::may_be_rejected(template.spec()) {
-        report.add(Urgency::BackOff(RETRY_MAX), "scales-up", problem);
     } else if refusal::may_refuse_pod(set.namespace(), template.spec(), world) {
         report.status("ReplicaFailure", reports_failure(set), true);
     } else {
-        let has_failures = pods.iter().any(|pod| is_terminal(pod));
-        report.add(if has_failures { Urgency::Eventual } else { Urgency::Due }, "scales-up", problem);
+        report.add(Urgency::Due, "scales-up", problem);
     }
 
     let is_labeled = |pod: &Pod| labels::includes(pod.metadata().labels(), template.metadata().labels());

@@ -10,10 +10,9 @@ use isopod_api::view::core::{PersistentVolumeClaim, Pod};
 use isopod_rules::labels;
 use isopod_rules::pod::{is_available, is_ready, is_terminal, phase};
 
-use super::calm::RETRY_MAX;
 use super::owner::{self, REVISION_LABEL, Round, count, scaled};
 use super::report::{Report, Urgency};
-use super::{outlook, refusal};
+use super::refusal;
 use crate::world::World;
 
 struct Members<'w> {
@@ -146,11 +145,6 @@ impl<'w> Members<'w> {
         let current = self.revision(self.set.status().current_revision()).map(owner::template_of);
         let templates =
             || current.into_iter().chain([self.set.spec().template()]).map(|template| template.spec());
-        let urgency = if templates().any(outlook::may_be_rejected) {
-            Urgency::BackOff(RETRY_MAX)
-        } else {
-            Urgency::Due
-        };
         for &(ordinal, pod) in &self.slots {
             let name = format!("{}-{ordinal}", self.set.name());
             let lacks_claim = self.claims(ordinal).any(|claim| claim.is_none());
@@ -162,17 +156,16 @@ impl<'w> Members<'w> {
                     || self.claims(ordinal).flatten().any(|claim| claim.metadata().is_deleting())
                     || templates().any(|spec| refusal::may_refuse_pod(namespace, spec, self.world));
                 if !is_blocked {
-                    report.add(urgency, "creates-pod", format_args!("does not create {name}"));
+                    report.add(Urgency::Due, "creates-pod", format_args!("does not create {name}"));
                 }
                 return false;
             };
             if is_terminal(pod) && !pod.metadata().is_deleting() {
-                let urgency = if outlook::course(pod.spec()) == outlook::Course::Rejected {
-                    Urgency::BackOff(RETRY_MAX)
-                } else {
-                    urgency
-                };
-                report.add(urgency, "replaces-pod", format_args!("does not replace {name}, which has ended"));
+                report.add(
+                    Urgency::Due,
+                    "replaces-pod",
+                    format_args!("does not replace {name}, which has ended"),
+                );
                 return false;
             }
             if owner::is_active(pod) && phase(pod).text() == "Pending" {

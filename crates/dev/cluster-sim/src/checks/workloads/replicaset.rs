@@ -4,6 +4,7 @@ use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::View;
 use isopod_api::view::apps::ReplicaSet;
 use isopod_api::view::core::{Pod, ReplicationController};
+use isopod_rules::pod::is_terminal;
 
 use super::Rules;
 use super::sight::{Sight, demand};
@@ -41,6 +42,8 @@ fn judge<O: BuiltInKind>(write: &Write, world: &World) -> Verdict {
             let template = owner.cast::<ReplicaSet>().spec().template();
             demand(is_instance(created, template), "pod-is-not-of-template", || "its template differs".into())
         }),
+        // Pods that were rejected are deleted so that they do not pile up.
+        (Some(pod), _) if is_terminal(pod) && pod.status().container_statuses().is_empty() => Ok(()),
         _ if write.starts_deletion() => sight.justify(|owner: &O| {
             // An orphan counts from the decision to adopt it.
             let is_own = |pod: &Pod| {
