@@ -122,7 +122,13 @@ fn is_restless(object: &Value, world: &World) -> bool {
             let template = PodSpec::of(&root["spec"]["template"]["spec"]);
             let is_member = |pod: &&Value| owner::root(pod, world).metadata().uid() == root.metadata().uid();
             let written = Some(object).filter(|object| kind_of(object) == "Pod");
+            // A rollout that is stuck keeps its old ReplicaSets, which may have no pod while they back off.
+            let keeps_failing = |set: &Value| {
+                set["spec"]["replicas"].as_i64() != Some(0)
+                    && outlook::may_be_rejected(PodSpec::of(&set["spec"]["template"]["spec"]))
+            };
             outlook::may_be_rejected(template)
+                || world.objects.of_kind("ReplicaSet").filter(is_member).any(keeps_failing)
                 || template.active_deadline_seconds().is_some()
                 || never_rests(template)
                 || world
