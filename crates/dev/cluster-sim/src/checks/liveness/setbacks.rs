@@ -50,7 +50,7 @@ impl Setbacks {
         let is_step = !rule.contains("-status-") || rule.ends_with("ReplicaFailure");
         // A Job has a back-off and rules of its own.
         if is_step && now < *last + delay && kind_of(&finding.object) != "Job" {
-            finding.urgency = Urgency::BackOff(DELAY_MAX);
+            finding.urgency = Urgency::Timer(*last + delay);
         }
     }
 }
