@@ -13,6 +13,9 @@ use crate::world::kind_of;
 
 const PREFIX: &str = "/registry/";
 
+/// The allocated node ports. No resource serves them, so their object has no name and no UID.
+const NODE_PORTS: &str = "/registry/ranges/servicenodeports";
+
 /// A stored object, as checks see it.
 #[derive(Clone)]
 pub(super) struct Decoded {
@@ -70,6 +73,12 @@ impl Catalog {
     /// # Panics
     /// If an API server has stored a built-in object that it could not read back.
     pub(super) fn decode(&mut self, stored: &KeyValue) -> Option<Decoded> {
+        if stored.key == NODE_PORTS.as_bytes() {
+            let mut object = stored::decode(&stored.value, ("", "v1", "RangeAllocation"), IpFamily::V4)
+                .expect("a RangeAllocation");
+            object["metadata"] = isopod_api::json!({"name": "servicenodeports", "uid": NODE_PORTS});
+            return Some(Decoded { kind: "RangeAllocation", resource: "rangeallocations", object });
+        }
         let (kind, resource, mut object) = match self.resource_of(&stored.key)? {
             (_, Some(facts)) => {
                 let object =
