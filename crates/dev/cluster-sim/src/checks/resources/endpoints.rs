@@ -3,6 +3,8 @@
 //! Both sides of a rule are sorted lines of text, so that a duplicate is a difference and a failure is readable. As
 //! upstream, the objects of a Service that has lost its selector stay as they are.
 
+mod writes;
+
 use std::collections::BTreeMap;
 
 use isopod_api::kind::ApiObject;
@@ -15,7 +17,7 @@ use isopod_rules::pod::{is_ready, is_terminal, long_running};
 
 use super::accepts;
 use crate::checks::{Check, Verdict, require};
-use crate::world::{World, describe};
+use crate::world::{Occurrence, World, describe};
 
 const MIRRORING_CONTROLLER: &str = "endpointslicemirroring-controller.k8s.io";
 const SKIP_MIRROR: &str = "endpointslice.kubernetes.io/skip-mirror";
@@ -24,6 +26,11 @@ const ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 pub(super) struct ServiceEndpoints;
 
 impl Check for ServiceEndpoints {
+    fn observe(&mut self, occurrence: &Occurrence, world: &World) -> Verdict {
+        let Occurrence::Write(write) = occurrence else { return Ok(()) };
+        writes::judge(write, world)
+    }
+
     fn settled(&self, world: &World) -> Verdict {
         let objects = &world.objects;
         let services = objects.all::<Service>().filter(|service| !service.metadata().is_deleting());

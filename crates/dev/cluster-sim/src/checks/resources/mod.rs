@@ -9,9 +9,11 @@ mod attachments;
 mod containers;
 mod endpoints;
 mod garbage;
+mod heartbeats;
 mod knowledge;
 mod namespaces;
 mod nodes;
+mod promptness;
 mod quotas;
 #[cfg(test)]
 mod scene;
@@ -22,21 +24,42 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Namespace, Pod, ResourceQuota};
 use isopod_rules::pod::is_terminal;
 
+use self::promptness::Prompt;
 use super::Check;
 use crate::world::{Component, World, Write, node_name};
+
+const PROMPT_NODES: &[&str] = &["cordon-matches-taint", "node-has-pod-cidr", "ready-node-is-untainted"];
+const PROMPT_VOLUMES: &[&str] = &[
+    "unused-claim-is-unprotected",
+    "claim-phase-is-true",
+    "claim-binds",
+    "one-volume-per-claim",
+    "volume-phase-is-true",
+    "unbound-volume-is-unprotected",
+];
+const PROMPT_ENDPOINTS: &[&str] = &[
+    "slices-list-pods",
+    "slices-are-needed",
+    "service-has-endpoints",
+    "endpoints-list-pods",
+    "endpoints-go-with-service",
+    "mirror-lists-endpoints",
+    "mirror-goes-with-service",
+];
 
 pub(super) fn all() -> Vec<Box<dyn Check>> {
     vec![
         Box::<scheduling::Scheduling>::default(),
         Box::<admission::Admission>::default(),
-        Box::<nodes::Nodes>::default(),
+        Box::new(Prompt::new(nodes::Nodes::default(), PROMPT_NODES)),
+        Box::new(Prompt::new(heartbeats::Heartbeats::default(), heartbeats::RULES)),
         Box::new(containers::Containers),
-        Box::<volumes::Volumes>::default(),
+        Box::new(Prompt::new(volumes::Volumes::default(), PROMPT_VOLUMES)),
         Box::<attachments::Attachments>::default(),
-        Box::<garbage::Garbage>::default(),
-        Box::<namespaces::Namespaces>::default(),
+        Box::new(Prompt::new(garbage::Garbage::default(), &["garbage-is-collected"])),
+        Box::new(Prompt::new(namespaces::Namespaces::default(), &["default-account-exists"])),
         Box::<addresses::Addresses>::default(),
-        Box::new(endpoints::ServiceEndpoints),
+        Box::new(Prompt::new(endpoints::ServiceEndpoints, PROMPT_ENDPOINTS)),
         Box::<quotas::Quotas>::default(),
     ]
 }

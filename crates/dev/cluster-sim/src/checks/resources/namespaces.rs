@@ -1,8 +1,12 @@
 //! A namespace has its default ServiceAccount, takes nothing new once it is deleted, and goes after its content.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use isopod_api::Value;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Namespace, ServiceAccount};
+use jiff::Timestamp;
 
 use super::knowledge::Changes;
 use super::{accepts, is_by_user};
@@ -11,11 +15,16 @@ use crate::world::{Occurrence, World, describe, kind_of};
 
 const FINALIZER: &str = "kubernetes";
 
+/// For so long after a namespace's deletion, an API server may store what it has admitted without leaving it behind.
+const GRACE: Duration = Duration::from_secs(5);
+
 #[derive(Default)]
 pub(super) struct Namespaces {
     /// By name, when the deletion of a namespace began. Admission learns of it from a cache.
     deleted: Changes,
-    /// When an object was created in a deleted namespace. The last sweep may have missed it.
+    /// By name, the end of a deleted namespace's [`GRACE`].
+    grace_ends: BTreeMap<String, Timestamp>,
+    /// When an object was created after that. The last sweep may have missed it.
     slipped_in: Changes,
 }
 
@@ -24,6 +33,9 @@ impl Check for Namespaces {
         let Occurrence::Write(write) = occurrence else { return Ok(()) };
         if let Some((Some(old), new)) = write.of::<Namespace>() {
             self.deleted.note(old.name(), write.starts_deletion(), world);
+            if let Some(deleted) = write.object().metadata().deletion_timestamp().get() {
+                self.grace_ends.insert(old.name().to_owned(), deleted + GRACE);
+            }
             if is_unfinalized(old) && !new.is_some_and(is_unfinalized) && !is_by_user(write) {
                 let mut known = content(old, world)
                     .filter(|object| self.slipped_in.is_known(object.metadata().uid(), world));
@@ -42,7 +54,11 @@ impl Check for Namespaces {
         }
         let namespace = world.objects.get::<Namespace>("", meta.namespace());
         let is_closed = namespace.is_none_or(|namespace| namespace.metadata().is_deleting());
-        self.slipped_in.note(meta.uid(), is_closed, world);
+        let is_in_time = self.grace_ends.get(meta.namespace()).is_some_and(|end| world.now < *end);
+        self.slipped_in.note(meta.uid(), is_closed && !is_in_time, world);
+        require(!is_in_time || namespace.is_some_and(is_unfinalized), "namespace-outlives-content", || {
+            describe(write.object())
+        })?;
         require(
             !(is_closed && self.deleted.is_known(meta.namespace(), world)),
             "deleted-namespace-is-closed",

@@ -1,5 +1,7 @@
 //! The scheduler binds a pod only to a node that passes its filters, as far as the scheduler must know.
 
+mod spread;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use isopod_api::kind::ApiObject;
@@ -115,6 +117,7 @@ impl Scheduling {
         decision.has_room(node, &others)?;
         decision.keeps_apart(node, &others)?;
         decision.keeps_together(node)?;
+        decision.keeps_spread(node, &others)?;
         decision.reaches_volumes(node)
     }
 }
