@@ -1,10 +1,12 @@
 //! What administrators do to nodes.
 
+use serde_json::json;
+
 use super::builder::Builder;
-use super::placement::{TAINT, label_node};
+use super::placement::{TAINT, ZONE, label_node};
 use super::workload::{Move, Workload};
 use crate::actions::{Action, Propagation, TaintEffect};
-use crate::script::{Fault, Span, Target};
+use crate::script::{Effect, Fault, RequestFilter, Span, Target};
 use crate::world::{Component, node_name};
 
 pub(super) const MOVES: &[Move] = &[
@@ -19,7 +21,53 @@ pub(super) const MOVES: &[Move] = &[
         }
     }),
     ("delete a node", 2, |b, _| delete(b, b.any_node())),
+    ("lose a node", 5, lose),
+    ("overlap taints", 2, |b, w| {
+        let (node, key) = (b.any_node(), TAINT.to_owned());
+        b.act(Action::Taint {
+            node,
+            key: key.clone(),
+            value: "x".to_owned(),
+            effect: TaintEffect::NoExecute,
+        });
+        b.short_pause();
+        taint(b, w);
+        b.act(Action::Untaint { node, key });
+    }),
+    ("move a node to another zone", 1, |b, _| {
+        let node = b.any_node();
+        let label = |zone: u8| {
+            let labels = json!({ZONE: format!("z{}", zone % 2)});
+            Action::merge(Target::named("Node", &node_name(node)), json!({"metadata": {"labels": labels}}))
+        };
+        for_a_while(b, label(node + 1), label(node));
+    }),
 ];
+
+/// Some nodes are silent for long. The controllers react only when a timer ends, so a fault must wait for that.
+fn lose(b: &mut Builder, w: &mut Workload) {
+    if !b.has_faults {
+        return drain(b, w);
+    }
+    b.wait_seconds(5..=15);
+    let (first, length) = (b.any_node(), b.dice.pick(&[70, 200, 200]));
+    for next in 0..b.dice.pick(&[1, 1, 1, 2, 4]).min(b.setup.nodes) {
+        let (of, lasts) = (Component::Kubelet((first + next) % b.setup.nodes), Span::seconds(length));
+        b.fault(Fault::Partition { of, lasts });
+    }
+    b.wait_seconds(35..=40);
+    let of = Component::ControllerManager(b.dice.between(0..=b.setup.servers - 1));
+    if b.dice.chance(0.7) {
+        let resource = Some(b.dice.pick(&["nodes", "nodes/status", "pods/status"]).to_owned());
+        let effect = b.dice.pick(&[Effect::Error, Effect::LoseResponse, Effect::Conflict]);
+        b.fault(Fault::Requests { of, matching: RequestFilter { resource, verb: None }, count: 1, effect });
+    } else if b.dice.chance(0.5) {
+        b.wait_seconds(5..=20);
+        b.fault(Fault::Crash { of, lasts: Span::seconds(1) });
+    }
+    b.wait(Span::seconds(length - 40));
+    b.affected = &["nodes", "pods"];
+}
 
 pub(super) fn drain(b: &mut Builder, _: &mut Workload) {
     close(b, Action::Drain);

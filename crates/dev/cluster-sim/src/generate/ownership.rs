@@ -1,59 +1,73 @@
-//! Ownership graphs for the garbage collector: chains, diamonds and cycles of ConfigMaps, which a workload, a
-//! cluster-scoped object or nothing at all may own.
+//! Ownership graphs for the garbage collector: chains, diamonds and cycles of ConfigMaps and Secrets, which a
+//! workload, a cluster-scoped object or nothing at all may own. With two kinds, owners and dependents are seen out of order.
 
 use serde_json::{Value, json};
 
 use super::builder::{Builder, release};
+use super::policies::race;
 use super::workload::{Move, Workload};
 use crate::actions::{Action, Propagation};
-use crate::script::Target;
+use crate::script::{Fault, Recovery, Span, Target};
+use crate::world::Component;
 
-const MAP: &str = "ConfigMap";
-const MAPS_MAX: usize = 6;
+const KINDS: [&str; 2] = ["ConfigMap", "Secret"];
+const MEMBERS_MAX: usize = 6;
 
-pub(super) const MOVES: &[Move] = &[
-    ("add a dependent", 4, grow),
-    ("delete an owner", 6, |b, w| {
-        let name = any_map(b, w);
-        b.delete(Target::named(MAP, &name), b.any_policy());
+/// The kind and the name of an object of the graph.
+type Member = (&'static str, String);
+
+pub(super) const MOVES: &[Move] =
+    &[("ownership move", 1, |b, w| race(b, w, CHANGES, &["configmaps", "secrets"]))];
+
+const CHANGES: &[Move] = &[
+    ("add a dependent", 3, grow),
+    ("delete an owner", 5, |b, w| {
+        let owner = any_member(b, w);
+        b.delete(target(&owner), b.any_policy());
     }),
-    ("delete an owner twice", 1, |b, w| {
-        let map = Target::named(MAP, &any_map(b, w));
-        b.delete(map.clone(), b.any_policy());
-        b.delete(map, b.any_policy());
-    }),
+    ("delete an object again", 5, delete_again),
     ("recreate an owner", 3, |b, w| {
-        let name = any_map(b, w);
-        b.delete(Target::named(MAP, &name), Propagation::Background);
-        create(b, w, &name);
+        let owner = any_member(b, w);
+        b.delete(target(&owner), Propagation::Background);
+        create(b, w, &owner);
+    }),
+    ("short-lived owner", 5, |b, w| {
+        let owner = (b.dice.pick(&KINDS), format!("brief-{}", b.steps.len()));
+        create(b, w, &owner);
+        add_dependent(b, w, &owner);
+        b.short_pause();
+        b.delete(target(&owner), b.any_policy());
     }),
     ("add a dependent to a dying owner", 2, |b, w| {
-        let name = any_map(b, w);
-        b.delete(Target::named(MAP, &name), b.dice.pick(&[Propagation::Foreground, Propagation::Orphan]));
-        let owners = json!([reference(b, MAP, &name)]);
-        b.create(
-            MAP,
-            w.namespace,
-            &format!("late-{}", b.steps.len()),
-            json!({"metadata": {"ownerReferences": owners}}),
-        );
+        let owner = any_member(b, w);
+        b.delete(target(&owner), b.dice.pick(&[Propagation::Foreground, Propagation::Orphan]));
+        add_dependent(b, w, &owner);
     }),
     ("change the owners", 4, |b, w| {
-        let name = any_map(b, w);
-        let owners = owners(b, w, &name);
-        b.act(Action::merge(Target::named(MAP, &name), json!({"metadata": {"ownerReferences": owners}})));
+        let member = any_member(b, w);
+        let owners = owners(b, w, &member);
+        b.act(Action::merge(target(&member), json!({"metadata": {"ownerReferences": owners}})));
     }),
     ("hold a dependent", 2, |b, w| {
-        let name = any_map(b, w);
-        b.hold(Target::named(MAP, &name));
+        let member = any_member(b, w);
+        b.hold(target(&member));
     }),
-    ("release the dependents", 1, |b, _| b.act(release(MAP))),
+    ("release the dependents", 1, |b, _| b.act(release(b.dice.pick(&KINDS)))),
+    ("stop blocking an owner", 2, |b, w| {
+        let owner = any_member(b, w);
+        let dependent = target(&add_dependent(b, w, &owner));
+        b.hold(dependent.clone());
+        b.delete(target(&owner), Propagation::Foreground);
+        b.pause();
+        let owners = b.dice.one_of(&json!([null, [{"kind": owner.0, "name": owner.1}]]));
+        b.act(Action::merge(dependent, json!({"metadata": {"ownerReferences": owners}})));
+    }),
     ("own a workload or a pod", 2, |b, w| {
-        let name = any_map(b, w);
+        let (kind, name) = any_member(b, w);
         let target = if b.dice.chance(0.5) { w.target() } else { w.any(b, "Pod") };
         b.act(Action::strategic(
             target,
-            json!({"metadata": {"ownerReferences": [reference(b, MAP, &name)]}}),
+            json!({"metadata": {"ownerReferences": [reference(b, kind, &name)]}}),
         ));
     }),
     ("delete the cluster-scoped owner", 1, |b, w| {
@@ -63,45 +77,92 @@ pub(super) const MOVES: &[Move] = &[
             grow(b, w);
         }
     }),
+    ("delete a busy namespace", 4, delete_busy_namespace),
 ];
 
-/// The names of the workload's ConfigMaps that exist, or of those that do not.
-fn maps(b: &Builder, w: &Workload, exist: bool) -> Vec<String> {
-    let names = (0..MAPS_MAX).map(|number| format!("{}-map-{number}", w.name));
-    names.filter(|name| b.exists(MAP, name) == exist).collect()
+fn target((kind, name): &Member) -> Target {
+    Target::named(kind, name)
 }
 
-/// A ConfigMap of a graph with at least three.
-fn any_map(b: &mut Builder, w: &mut Workload) -> String {
-    while maps(b, w, true).len() < 3 {
+/// The members of the workload's graph that exist, or those that do not.
+fn members(b: &Builder, w: &Workload, exist: bool) -> Vec<Member> {
+    let all = (0..MEMBERS_MAX).map(|number| (KINDS[number % 2], format!("{}-member-{number}", w.name)));
+    all.filter(|(kind, name)| b.exists(kind, name) == exist).collect()
+}
+
+/// A member of a graph with at least three.
+fn any_member(b: &mut Builder, w: &mut Workload) -> Member {
+    while members(b, w, true).len() < 3 {
         grow(b, w);
     }
-    b.dice.pick(&maps(b, w, true))
+    b.dice.pick(&members(b, w, true))
 }
 
 fn grow(b: &mut Builder, w: &mut Workload) {
-    match maps(b, w, false).first() {
-        Some(name) => create(b, w, name),
-        None => b.delete(Target::named(MAP, &maps(b, w, true)[0]), b.any_policy()),
+    match members(b, w, false).first() {
+        Some(member) => create(b, w, member),
+        None => b.delete(target(&members(b, w, true)[0]), b.any_policy()),
     }
 }
 
-fn create(b: &mut Builder, w: &Workload, name: &str) {
-    let owners = owners(b, w, name);
-    b.create(MAP, w.namespace, name, json!({"metadata": {"ownerReferences": owners}}));
+fn create(b: &mut Builder, w: &Workload, member: &Member) {
+    let owners = owners(b, w, member);
+    b.create(member.0, w.namespace, &member.1, json!({"metadata": {"ownerReferences": owners}}));
+}
+
+/// Creates an object that has no other owner, usually of the other kind.
+fn add_dependent(b: &mut Builder, w: &Workload, (kind, name): &Member) -> Member {
+    let other = KINDS[usize::from((*kind == KINDS[0]) == b.dice.chance(0.8))];
+    let (dependent, owners) = (format!("leaf-{}", b.steps.len()), json!([reference(b, kind, name)]));
+    b.create(other, w.namespace, &dependent, json!({"metadata": {"ownerReferences": owners}}));
+    (other, dependent)
+}
+
+/// Repeats a deletion that a finalizer or a grace period keeps from completing, with the same policy or another.
+fn delete_again(b: &mut Builder, w: &mut Workload) {
+    let object = if b.dice.chance(0.25) { w.first("Pod") } else { target(&any_member(b, w)) };
+    if b.dice.chance(0.8) {
+        b.hold(object.clone());
+    }
+    let policy = b.any_policy();
+    for _ in 0..b.dice.between(2..=3) {
+        b.delete(object.clone(), if b.dice.chance(0.6) { policy } else { b.any_policy() });
+        b.short_pause();
+    }
+}
+
+/// Deletes a namespace while a client keeps creating objects in it, perhaps through a server that has not heard of that.
+fn delete_busy_namespace(b: &mut Builder, _: &mut Workload) {
+    let name = format!("busy-{}", b.steps.len());
+    b.create("Namespace", None, &name, json!({}));
+    let count = b.dice.between(3..=6);
+    for number in 0..count {
+        b.create(b.dice.pick(&KINDS), Some(&name), &format!("{name}-{number}"), json!({}));
+        if number == 0 {
+            b.wait_seconds(1..=2);
+            if b.has_faults && b.dice.chance(0.7) {
+                let of = Component::ApiServer(b.dice.between(0..=b.setup.servers - 1));
+                let (resource, lasts) =
+                    (Some("namespaces".to_owned()), Span::seconds(b.dice.pick(&[2, 4, 10])));
+                b.fault(Fault::StaleCache { of, resource, lasts, then: Recovery::CatchUp });
+            }
+            b.delete(Target::named("Namespace", &name), Propagation::Background);
+        }
+        b.wait(Span::millis(b.dice.between(1..=900)));
+    }
 }
 
 /// Up to three owners, or null.
-fn owners(b: &mut Builder, w: &Workload, dependent: &str) -> Value {
-    let mut others = maps(b, w, true);
-    others.retain(|name| name != dependent);
+fn owners(b: &mut Builder, w: &Workload, dependent: &Member) -> Value {
+    let mut others = members(b, w, true);
+    others.retain(|member| member != dependent);
     let mut owners = Vec::new();
     for _ in 0..b.dice.pick(&[0, 1, 1, 1, 1, 2, 2]).min(others.len()) {
-        let name = others.remove(b.dice.between(0..=others.len() - 1));
-        owners.push(reference(b, MAP, &name));
+        let (kind, name) = others.remove(b.dice.between(0..=others.len() - 1));
+        owners.push(reference(b, kind, &name));
     }
     match b.dice.between(0..=9) {
-        0 => owners.push(reference(b, MAP, "missing")),
+        0 => owners.push(reference(b, KINDS[0], "missing")),
         1 => owners.push(reference(b, w.profile.kind, w.name)),
         2 => {
             if !b.exists("ClusterRole", "owner") {

@@ -6,15 +6,21 @@ use super::builder::{Builder, merged};
 use super::workload::{self, Move, Workload};
 use super::{nodes, template};
 use crate::actions::{Action, Propagation};
-use crate::script::Target;
+use crate::script::{Fault, Recovery, Span, Step, Target, Writes};
+use crate::world::Component;
 
 const QUOTA: &str = "ResourceQuota";
 const LIMITS: &str = "LimitRange";
 const BUDGET: &str = "PodDisruptionBudget";
 
-pub(super) const QUOTA_MOVES: &[Move] = &[("quota", 4, quota), ("limit range", 1, limit_range)];
+pub(super) const QUOTA_MOVES: &[Move] =
+    &[("quota", 4, quota), ("limit range", 1, limit_range), ("compete for a quota", 2, compete)];
 
-pub(super) const BUDGET_MOVES: &[Move] = &[
+pub(super) const BUDGET_MOVES: &[Move] =
+    &[("budget move", 1, |b, w| race(b, w, DISRUPTIONS, &["poddisruptionbudgets", "pods"]))];
+
+const DISRUPTIONS: &[Move] = &[
+    ("exhaust a budget", 8, exhaust_budget),
     ("evict under a budget", 6, |b, w| {
         ensure_budget(b, w);
         let first = w.any(b, "Pod");
@@ -42,6 +48,62 @@ pub(super) const BUDGET_MOVES: &[Move] = &[
         ensure_budget(b, w);
     }),
 ];
+
+/// Makes one of the moves of a controller that joins several resources. In a script with faults, its cache of one of them
+/// often stands still from some step of the move on.
+pub(super) fn race(b: &mut Builder, w: &mut Workload, moves: &[Move], resources: &'static [&'static str]) {
+    let start = b.steps.len();
+    b.dice.choose(moves)(b, w);
+    b.affected = resources;
+    if !b.has_faults || b.steps.len() == start || !b.dice.chance(0.4) {
+        return;
+    }
+    let at = if b.dice.chance(0.5) { start } else { b.dice.between(start..=b.steps.len() - 1) };
+    let (resource, lasts) = (b.dice.pick(resources), Span::seconds(b.dice.pick(&[2, 6, 12, 20])));
+    let then = b.dice.pick(&[Recovery::CatchUp, Recovery::Relist]);
+    // Either of them may lead.
+    for of in (0..b.setup.servers).map(Component::ControllerManager) {
+        let resource = Some(resource.to_owned());
+        b.steps.insert(at, Step::Fault(Fault::StaleCache { of, resource, lasts, then }));
+    }
+}
+
+/// Creates more objects than a new quota allows, and then frees some of it.
+fn compete(b: &mut Builder, w: &mut Workload) {
+    let name = format!("{}-{}", w.name, b.steps.len());
+    let (kind, resource) = b.dice.pick(&[("Secret", "secrets"), ("ConfigMap", "count/configmaps")]);
+    b.create(QUOTA, w.namespace, &name, json!({"spec": {"hard": {resource: b.dice.pick(&["2", "3"])}}}));
+    b.undo_later(Action::delete(Target::named(QUOTA, &name), Propagation::Background));
+    b.short_pause();
+    for number in 0..4 {
+        b.create(kind, w.namespace, &format!("{name}-{number}"), json!({}));
+        if b.dice.chance(0.3) {
+            b.delete(Target::named(kind, &format!("{name}-{number}")), Propagation::Background);
+        }
+    }
+}
+
+/// Asks for the eviction of one pod after another, while the controller is still counting the earlier ones.
+fn exhaust_budget(b: &mut Builder, w: &mut Workload) {
+    let count = b.dice.between(4..=6);
+    if w.profile.is_long_running && w.profile.kind != "DaemonSet" {
+        b.patch_spec(w.target(), json!({"replicas": count}));
+    }
+    ensure_budget(b, w);
+    let allowed = b.dice.between(1..=3);
+    let spec = b.dice.one_of(&json!([
+        {"minAvailable": count - allowed, "maxUnavailable": null},
+        {"minAvailable": null, "maxUnavailable": allowed},
+    ]));
+    b.patch_spec(Target::named(BUDGET, w.name), spec);
+    b.wait_seconds(10..=30);
+    for pick in 0..count {
+        b.act(Action::Evict(Target { pick, ..w.first("Pod") }));
+        if pick >= allowed - 1 && b.dice.chance(0.3) {
+            b.steps.push(Step::WaitFor(Writes { writes: 1, of: Some("poddisruptionbudgets".to_owned()) }));
+        }
+    }
+}
 
 fn quota(b: &mut Builder, w: &mut Workload) {
     let target = Target::named(QUOTA, w.name);

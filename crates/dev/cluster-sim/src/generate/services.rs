@@ -4,13 +4,17 @@ use serde_json::{Value, json};
 
 use super::builder::{Builder, merged};
 use super::dice::Choice;
+use super::policies::race;
 use super::workload::{Move, Workload};
 use crate::actions::{Action, Propagation};
-use crate::script::Target;
+use crate::script::{Fault, Span, Target};
+use crate::world::Component;
 
 type Change = Choice<fn(&mut Builder, &Workload, &str)>;
 
-pub(super) const MOVES: &[Move] = &[("service", 1, play)];
+pub(super) const MOVES: &[Move] = &[("service move", 1, |b, w| {
+    race(b, w, &[("service", 1, play)], &["services", "endpoints", "endpointslices", "pods"])
+})];
 
 const CHANGES: &[Change] = &[
     ("change the type", 4, change_type),
@@ -34,15 +38,32 @@ const CHANGES: &[Change] = &[
         b.short_pause();
         create(b, w, name);
     }),
-    ("delete an EndpointSlice", 2, |b, _, name| {
-        let labels = Some(format!("kubernetes.io/service-name={name}"));
-        let slice = Target {
-            kind: "EndpointSlice".to_owned(),
-            labels,
-            pick: b.dice.between(0..=1),
-            ..Target::default()
-        };
-        b.delete(slice, Propagation::Background);
+    ("delete an EndpointSlice", 2, |b, _, name| b.delete(any_slice(b, name), Propagation::Background)),
+    ("edit an EndpointSlice", 2, |b, _, name| {
+        let edit = b.dice.one_of(&json!([{"endpoints": []}, {"endpoints": [{"addresses": ["192.0.2.7"]}]}]));
+        b.act(Action::merge(any_slice(b, name), edit));
+    }),
+    ("switch mirroring", 1, |b, _, name| {
+        let labels = json!({"endpointslice.kubernetes.io/skip-mirror": b.dice.pick(&[Some("true"), None])});
+        b.act(Action::merge(Target::named("Endpoints", name), json!({"metadata": {"labels": labels}})));
+    }),
+    ("label a Service", 1, |b, _, name| {
+        let labels = json!({"tier": b.dice.pick(&[Some("front"), Some("back"), None])});
+        b.act(Action::merge(service(name), json!({"metadata": {"labels": labels}})));
+    }),
+    ("relabel a Service's pod", 2, |b, w, _| {
+        let labels = json!({"version": b.dice.pick(&[Some("v2"), None])});
+        b.act(Action::merge(w.any(b, "Pod"), json!({"metadata": {"labels": labels}})));
+    }),
+    ("delete a Service's pod", 3, |b, w, _| b.delete(w.any(b, "Pod"), Propagation::Background)),
+    ("restart the controllers of a Service", 3, |b, w, _| {
+        if !b.has_faults {
+            return b.delete(w.any(b, "Pod"), Propagation::Background);
+        }
+        b.wait_seconds(5..=15);
+        let of = Component::ControllerManager(b.dice.between(0..=b.setup.servers - 1));
+        b.fault(Fault::Crash { of, lasts: Span::seconds(1) });
+        b.wait_seconds(20..=25);
     }),
     ("delete Endpoints", 1, |b, _, name| b.delete(Target::named("Endpoints", name), Propagation::Background)),
     ("edit Endpoints", 2, |b, w, name| {
@@ -64,6 +85,11 @@ fn play(b: &mut Builder, w: &mut Workload) {
 
 fn service(name: &str) -> Target {
     Target::named("Service", name)
+}
+
+fn any_slice(b: &Builder, service: &str) -> Target {
+    let labels = Some(format!("kubernetes.io/service-name={service}"));
+    Target { kind: "EndpointSlice".to_owned(), labels, pick: b.dice.between(0..=1), ..Target::default() }
 }
 
 fn create(b: &mut Builder, w: &Workload, name: &str) {
@@ -135,5 +161,6 @@ fn subsets(b: &Builder) -> Value {
     if b.dice.chance(0.4) {
         subset["notReadyAddresses"] = json!([{"ip": "192.0.2.9"}]);
     }
-    json!({"subsets": [subset]})
+    let other = json!({"addresses": [{"ip": "192.0.2.20"}], "ports": [{"name": "web", "port": b.dice.pick(&[8080, 9090])}]});
+    json!({"subsets": b.dice.one_of(&json!([[subset], [subset], [subset, other], []]))})
 }

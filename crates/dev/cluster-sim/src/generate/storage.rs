@@ -2,8 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::builder::{Builder, release};
+use super::builder::{Builder, merged, release};
 use super::placement::ZONE;
+use super::policies::race;
 use super::template::{mount, put};
 use super::workload::{self, Move, Workload};
 use crate::actions::{Action, Propagation};
@@ -16,7 +17,35 @@ const DRIVER: &str = "csi.sim.example";
 /// The class of static volumes. Without a StorageClass, they bind immediately.
 const CLASS_STATIC: &str = "static";
 
-pub(super) const MOVES: &[Move] = &[
+pub(super) const MOVES: &[Move] = &[("storage move", 1, |b, w| {
+    race(
+        b,
+        w,
+        CHANGES,
+        &[
+            "persistentvolumeclaims",
+            "persistentvolumeclaims",
+            "persistentvolumes",
+            "volumeattachments",
+            "pods",
+        ],
+    )
+})];
+
+const CHANGES: &[Move] = &[
+    ("restore a claim", 6, restore_claim),
+    ("compete for a volume", 3, compete),
+    ("claim without a class", 1, |b, w| {
+        let name = format!("{}-plain-{}", w.name, b.steps.len());
+        let mut spec = spec_of_class(b, "");
+        spec["storageClassName"] = b.dice.one_of(&json!([null, null, ""]));
+        b.create(CLAIM, w.namespace, &name, json!({"metadata": {"labels": w.labels()}, "spec": spec}));
+        b.short_pause();
+        let annotations =
+            json!({"storageclass.kubernetes.io/is-default-class": b.dice.pick(&["true", "true", "false"])});
+        let class = Target::named("StorageClass", b.dice.pick(&[CLASS_IMMEDIATE, CLASS_ZONAL]));
+        b.act(Action::merge(class, json!({"metadata": {"annotations": annotations}})));
+    }),
     ("delete a claim", 4, |b, w| b.delete(w.any(b, CLAIM), Propagation::Background)),
     ("recreate a claim", 4, recreate_claim),
     ("spare claim", 3, |b, w| create_claim(b, w, &format!("{}-spare-{}", w.name, b.steps.len()))),
@@ -128,6 +157,7 @@ fn create_volume(b: &mut Builder, w: &Workload, class: &str, claim: Option<&str>
         "csi": {"driver": DRIVER, "volumeHandle": name},
         "claimRef": claim.map(|name| json!({"namespace": w.namespace.unwrap_or("default"), "name": name})),
     }});
+    volume["metadata"]["labels"]["tier"] = json!(b.dice.pick(&["fast", "slow"]));
     if policy == "Delete" && b.dice.chance(0.7) {
         // A provisioner deletes only the volumes that name it.
         volume["metadata"]["annotations"]["pv.kubernetes.io/provisioned-by"] = json!(DRIVER);
@@ -139,6 +169,39 @@ fn create_volume(b: &mut Builder, w: &Workload, class: &str, claim: Option<&str>
     }
     b.create(VOLUME, None, &name, volume);
     name
+}
+
+/// Replaces an unused claim as a backup tool does: it does not wait for finalizers, and keeps the annotations.
+fn restore_claim(b: &mut Builder, w: &mut Workload) {
+    let name = format!("{}-restored", w.name);
+    if !b.exists(CLAIM, &name) {
+        create_claim(b, w, &name);
+        b.wait_seconds(1..=3);
+    }
+    let claim = Target::named(CLAIM, &name);
+    b.delete(claim.clone(), Propagation::Background);
+    b.act(Action::merge(claim, json!({"metadata": {"finalizers": null}})));
+    if b.dice.chance(0.3) {
+        return create_claim(b, w, &name);
+    }
+    let annotations = json!({"volume.kubernetes.io/storage-provisioner": DRIVER});
+    let (metadata, spec) =
+        (json!({"labels": w.labels(), "annotations": annotations}), spec_of_class(b, CLASS_IMMEDIATE));
+    b.create(CLAIM, w.namespace, &name, json!({"metadata": metadata, "spec": spec}));
+}
+
+/// Creates claims that want the same volume, which comes before or after them. Some of them cannot use it.
+fn compete(b: &mut Builder, w: &mut Workload) {
+    let volume = b.dice.chance(0.5).then(|| create_volume(b, w, CLASS_STATIC, None));
+    for _ in 0..b.dice.between(2..=3) {
+        let wishes = json!([{}, {}, {"volumeName": volume}, {"volumeMode": "Block"}, {"selector": {"matchLabels": {"tier": "fast"}}}]);
+        let spec = merged(spec_of_class(b, CLASS_STATIC), b.dice.one_of(&wishes));
+        let name = format!("{}-rival-{}", w.name, b.steps.len());
+        b.create(CLAIM, w.namespace, &name, json!({"metadata": {"labels": w.labels()}, "spec": spec}));
+    }
+    if volume.is_none() {
+        create_volume(b, w, CLASS_STATIC, None);
+    }
 }
 
 /// Deletes a claim and the pods that protect it. The script creates a shared claim again, and a controller any other.
