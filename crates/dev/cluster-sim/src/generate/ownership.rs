@@ -25,13 +25,13 @@ const CHANGES: &[Move] = &[
         let owner = any_member(b, w);
         b.delete(target(&owner), b.any_policy());
     }),
-    ("delete an object again", 5, delete_again),
+    ("delete an object again", 8, delete_again),
     ("recreate an owner", 3, |b, w| {
         let owner = any_member(b, w);
         b.delete(target(&owner), Propagation::Background);
         create(b, w, &owner);
     }),
-    ("short-lived owner", 5, |b, w| {
+    ("short-lived owner", 9, |b, w| {
         let owner = (b.dice.pick(&KINDS), format!("brief-{}", b.steps.len()));
         create(b, w, &owner);
         add_dependent(b, w, &owner);
@@ -77,7 +77,7 @@ const CHANGES: &[Move] = &[
             grow(b, w);
         }
     }),
-    ("delete a busy namespace", 4, delete_busy_namespace),
+    ("delete a busy namespace", 2, delete_busy_namespace),
 ];
 
 fn target((kind, name): &Member) -> Target {

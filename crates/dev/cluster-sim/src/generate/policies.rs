@@ -49,17 +49,22 @@ const DISRUPTIONS: &[Move] = &[
     }),
 ];
 
-/// Makes one of the moves of a controller that joins several resources. In a script with faults, its cache of one of them
-/// often stands still from some step of the move on.
+/// Makes a few moves of a controller that joins several resources. In a script with faults, its cache of one of them
+/// often stands still from the start, or from just before a deletion.
 pub(super) fn race(b: &mut Builder, w: &mut Workload, moves: &[Move], resources: &'static [&'static str]) {
     let start = b.steps.len();
-    b.dice.choose(moves)(b, w);
+    for _ in 0..b.dice.between(1..=3) {
+        if b.steps.len() < start + 12 {
+            b.dice.choose(moves)(b, w);
+        }
+    }
     b.affected = resources;
-    if !b.has_faults || b.steps.len() == start || !b.dice.chance(0.4) {
+    if !b.has_faults || b.steps.len() == start || !b.dice.chance(0.6) {
         return;
     }
-    let at = if b.dice.chance(0.5) { start } else { b.dice.between(start..=b.steps.len() - 1) };
-    let (resource, lasts) = (b.dice.pick(resources), Span::seconds(b.dice.pick(&[2, 6, 12, 20])));
+    let deletes = |at: &usize| matches!(b.steps[*at], Step::Do(Action::Delete { .. }));
+    let at = b.dice.pick(&(start..b.steps.len()).filter(deletes).chain([start]).collect::<Vec<_>>());
+    let (resource, lasts) = (b.dice.pick(resources), Span::seconds(b.dice.pick(&[3, 10, 20, 30])));
     let then = b.dice.pick(&[Recovery::CatchUp, Recovery::Relist]);
     // Either of them may lead.
     for of in (0..b.setup.servers).map(Component::ControllerManager) {

@@ -7,8 +7,8 @@ use super::dice::Choice;
 use super::policies::race;
 use super::workload::{Move, Workload};
 use crate::actions::{Action, Propagation};
-use crate::script::{Fault, Span, Target};
-use crate::world::Component;
+use crate::script::{Effect, Fault, RequestFilter, Span, Target};
+use crate::world::{Component, Verb};
 
 type Change = Choice<fn(&mut Builder, &Workload, &str)>;
 
@@ -56,12 +56,16 @@ const CHANGES: &[Change] = &[
         b.act(Action::merge(w.any(b, "Pod"), json!({"metadata": {"labels": labels}})));
     }),
     ("delete a Service's pod", 3, |b, w, _| b.delete(w.any(b, "Pod"), Propagation::Background)),
-    ("restart the controllers of a Service", 3, |b, w, _| {
+    ("restart the controllers of a Service", 6, |b, w, _| {
         if !b.has_faults {
             return b.delete(w.any(b, "Pod"), Propagation::Background);
         }
         b.wait_seconds(5..=15);
         let of = Component::ControllerManager(b.dice.between(0..=b.setup.servers - 1));
+        let resource =
+            Some(b.dice.pick(&["pods", "pods", "nodes", "endpoints", "endpointslices"]).to_owned());
+        let matching = RequestFilter { resource, verb: Some(Verb::List) };
+        b.fault(Fault::Requests { of, matching, count: 1, effect: Effect::DelayRequest(Span::seconds(3)) });
         b.fault(Fault::Crash { of, lasts: Span::seconds(1) });
         b.wait_seconds(20..=25);
     }),
