@@ -21,6 +21,8 @@ use crate::world::{Component, ContainerChange, RunningContainer, Verb, World, Wr
 pub(super) struct Lifecycle {
     /// The containers that have started, each with its exit code unless it runs.
     runs: BTreeMap<String, BTreeMap<String, Option<i32>>>,
+    /// By container, the changes of its image that have not restarted it yet. Each may, whatever the restart policy.
+    new_images: BTreeMap<(String, String), usize>,
     /// The pods that their kubelet has reported as terminal, or removed.
     ended: BTreeSet<String>,
     /// The pods that may start from the beginning: they have lost their sandbox, or were restored.
@@ -57,6 +59,11 @@ impl Rules for Lifecycle {
         }
         if let Some(new) = new {
             self.progress(write, old, new, world)?;
+            for (was, is) in old.spec().containers().iter().zip(new.spec().containers()) {
+                if was.image() != is.image() {
+                    *self.new_images.entry((new.uid().to_owned(), is.name().to_owned())).or_default() += 1;
+                }
+            }
         }
         let Some(request) = &write.request else { return Ok(()) };
         let Component::Kubelet(node) = request.sender.component else { return Ok(()) };
@@ -140,7 +147,7 @@ impl Lifecycle {
         Ok(())
     }
 
-    fn start(&self, own: &RunningContainer, world: &World) -> Result<(), Objection> {
+    fn start(&mut self, own: &RunningContainer, world: &World) -> Result<(), Objection> {
         let is_twin =
             |it: &&RunningContainer| (it.node, &it.pod_uid, &it.name) == (own.node, &own.pod_uid, &own.name);
         demand(world.containers.iter().filter(is_twin).count() <= 1, "container-runs-twice", || {
@@ -174,9 +181,15 @@ impl Lifecycle {
             let has_probe = container.liveness_probe().is_set() || container.startup_probe().is_set();
             let code =
                 if code == 0 && !is_init && (has_probe || pod.meta().generation() > 1) { 1 } else { code };
-            demand(restarts(pod, container, is_init, code), "container-restarts-against-policy", || {
-                format!("it has exited with {code}")
-            })?;
+            let mut is_replaced = || {
+                let changes = self.new_images.get_mut(&(own.pod_uid.clone(), own.name.clone()));
+                changes.filter(|left| **left > 0).map(|left| *left -= 1).is_some()
+            };
+            demand(
+                restarts(pod, container, is_init, code) || is_replaced(),
+                "container-restarts-against-policy",
+                || format!("it has exited with {code}"),
+            )?;
         }
         for earlier in init.iter().take_while(|it| it.name() != own.name) {
             let run = last_run(earlier.name());
