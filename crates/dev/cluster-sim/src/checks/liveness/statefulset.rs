@@ -11,8 +11,8 @@ use isopod_rules::labels;
 use isopod_rules::pod::{is_available, is_ready, is_terminal, phase};
 
 use super::owner::{self, REVISION_LABEL, Round, count, scaled};
-use super::report::{Report, Urgency};
 use super::refusal;
+use super::report::{Report, Urgency};
 use crate::world::World;
 
 struct Members<'w> {
