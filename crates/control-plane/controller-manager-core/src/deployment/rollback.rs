@@ -4,7 +4,7 @@
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
-use isopod_api::view::apps::{Deployment, DeploymentSpec, ReplicaSet};
+use isopod_api::view::apps::{Deployment, DeploymentSpec, ReplicaSet, ReplicaSetSpec};
 
 use super::Pass;
 use super::revisions::{NOT_INHERITED, ROLLBACK_TO, revision};
@@ -22,7 +22,12 @@ impl Pass {
     pub(super) fn roll_back(&mut self, wanted: i64) {
         // The current template gets its revision first, so that the previous one is defined.
         self.sync_revision(true);
-        if self.creation.is_some() {
+        let is_rolling = self.is_rolling();
+        if let Some(set) = &mut self.creation {
+            if !is_rolling {
+                // Recreate starts a revision only after the pods of all others have ended.
+                set.spec_mut().set(ReplicaSetSpec::REPLICAS, 0);
+            }
             return;
         }
         let mut numbers: Vec<i64> = self.sets.iter().map(|set| revision(&set.now)).collect();

@@ -81,6 +81,19 @@ fn paused_recreate_waits_for_old_pods_and_keeps_their_set() {
 }
 
 #[test]
+fn a_rollback_annotation_starts_no_pods_beside_those_that_recreate_replaces() {
+    for (revision, v1, v2) in [("0", 2, 0), ("9", 0, 2)] {
+        let mut w = rolled(2, json!({"type": "Recreate"}), &["v1"]);
+        w.set_image("v2");
+        crate::meta::set_annotation(w.deployment.metadata_mut(), revisions::ROLLBACK_TO, revision);
+        w.apply(reconcile(&Arc::new(w.deployment.clone()), w.view(), w.now));
+        assert_eq!(sizes(&w), json!({"v1": 2, "v2": 0}));
+        w.settle();
+        assert_eq!(sizes(&w), json!({"v1": v1, "v2": v2}), "to revision {revision}");
+    }
+}
+
+#[test]
 fn a_rollback_that_makes_no_progress_times_out() {
     let mut w = rolled(1, json!({"type": "Recreate"}), &["bad", "v1"]);
     w.set_image("bad");
