@@ -53,6 +53,13 @@ struct Slot {
     cause: Option<String>,
 }
 
+impl Slot {
+    fn count_round(&mut self, at: Timestamp) {
+        let earlier = if until(at, self.replaced) < FORGOTTEN_AFTER { self.rounds } else { 0 };
+        (self.rounds, self.replaced) = (earlier.saturating_add(1), at);
+    }
+}
+
 /// The UIDs of the failed pods that must be neither deleted nor replaced yet, by slot.
 pub type Held = BTreeMap<String, BTreeSet<String>>;
 
@@ -126,11 +133,11 @@ impl PodBackoff {
         }
         for (name, slot) in self.slots.iter_mut().filter(|(_, slot)| !slot.failed.is_empty()) {
             let delay = slot.rounds.checked_sub(FREE_ROUNDS).map_or(Duration::ZERO, |n| DELAYS.delay(n));
-            let elapsed = until(now, slot.replaced);
-            let left = delay.saturating_sub(elapsed);
+            let left = delay.saturating_sub(until(now, slot.replaced));
             if left.is_zero() {
-                let earlier = if elapsed < FORGOTTEN_AFTER { slot.rounds } else { 0 };
-                *slot = Slot { rounds: earlier.saturating_add(1), replaced: now, ..Slot::default() };
+                slot.count_round(now);
+                slot.failed.clear();
+                slot.cause = None;
                 continue;
             }
             decision.held.insert(name.clone(), slot.failed.clone());
@@ -152,7 +159,7 @@ impl PodBackoff {
             if pods::is_ready(pod) {
                 slot.rounds = 0;
             } else if is_rejected(pod) && created > slot.replaced {
-                (slot.rounds, slot.replaced) = (slot.rounds + 1, created);
+                slot.count_round(created);
             }
         }
     }
@@ -266,6 +273,14 @@ mod tests {
         let mut backoff = holding();
         backoff.observe(&pod(66, &rejected()), &pod(66, &deleted("")), at(90));
         assert!(backoff.decide(&*owner(1), &[], at(90)).held.is_empty());
+    }
+
+    #[test]
+    fn pods_that_were_rejected_long_ago_restore_no_delay() {
+        let pods = [0, 1, 2, 3, 4, 6, 10, 5000].map(|created| pod(created, &rejected()));
+        let mut backoff = PodBackoff::new(|_| "");
+        backoff.observe(&pod(5000, &json!({})), &pods[7], at(5001));
+        assert!(backoff.decide(&*owner(1), &pods, at(5001)).held.is_empty());
     }
 
     #[test]
