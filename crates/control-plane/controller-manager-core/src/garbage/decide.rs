@@ -85,6 +85,10 @@ pub fn decide(latest: &LiveObject, owners: &[OwnerState], dependents: usize) -> 
             .collect();
         return Some(without_owners(latest, |owner| drop.contains(&owner.uid())));
     }
+    // Another deletion could replace the policy, and take the dependents that this one is to keep.
+    if meta.is_deleting() && has_finalizer(meta, ORPHAN) {
+        return None;
+    }
     if owners.contains(&OwnerState::Waiting) && dependents > 0 {
         return Some(delete(latest, Propagation::Foreground));
     }
@@ -112,10 +116,14 @@ pub fn break_circle(latest: &LiveObject) -> Option<Action> {
 }
 
 /// A deletion or a removal of owner references, without its `resourceVersion` precondition, so that an object that is
-/// updated often cannot escape. `None` unless the object changed from `before` to `now` and kept its owners.
+/// updated often cannot escape. `None` unless the object changed from `before` to `now`, and kept its owners and the
+/// finalizers that record a deletion policy.
 pub fn regardless_of_version(failed: &Action, before: &ObjectMeta, now: &ObjectMeta) -> Option<Action> {
     if before.resource_version() == now.resource_version()
         || before.owner_references() != now.owner_references()
+        || [ORPHAN, FOREGROUND]
+            .into_iter()
+            .any(|name| has_finalizer(before, name) != has_finalizer(now, name))
     {
         return None;
     }
@@ -304,6 +312,17 @@ mod tests {
         assert!(show(again(&[Solid, Absent], &owners, "6")).contains(r#"[{"$patch":"delete","uid":"b"}]"#));
         assert_eq!(again(&[Absent, Absent], &[("adopter", false)], "6"), None);
         assert_eq!(again(&[Absent, Absent], &owners, "5"), None);
+    }
+
+    #[test]
+    fn collection_does_not_override_an_orphan_deletion() {
+        let owners = [("a", false)];
+        let object = latest(meta("child", &owners, json!({})));
+        let going = json!({"resourceVersion": "6", "deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [ORPHAN]});
+        let now = latest(meta("child", &owners, going));
+        let failed = decide(&object, &[OwnerState::Absent], 1).unwrap();
+        assert_eq!(regardless_of_version(&failed, &object.meta, &now.meta), None);
+        assert_eq!(decide(&now, &[OwnerState::Waiting], 1), None);
     }
 
     #[test]
