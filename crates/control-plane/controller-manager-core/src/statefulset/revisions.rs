@@ -6,10 +6,11 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::apps::{ControllerRevision, StatefulSet, StatefulSetSpec, StatefulSetStatus};
 use isopod_api::view::core::{Pod, PodTemplateSpec};
+use isopod_api::view::meta::ObjectMeta;
 
 use super::pod::revision_of;
 use crate::history;
-use crate::meta::Meta;
+use crate::meta::{Meta, set_label};
 use crate::plan::{Action, Plan};
 
 /// Label of revisions with their hash.
@@ -18,6 +19,21 @@ const HASH_LABEL: &str = "controller.kubernetes.io/hash";
 pub(super) struct Revision {
     pub(super) name: String,
     pub(super) template: PodTemplateSpec,
+}
+
+/// The name of the deleted revision from which pods of this very spec were made. Hashing the template again may give
+/// another name, and so restart them: the revision may come from another release, or precede a collision.
+fn deleted_name<'a>(
+    set: &'a StatefulSet,
+    all: &[Arc<ControllerRevision>],
+    pods: &[Arc<Pod>],
+) -> Option<&'a str> {
+    let name = set.status().update_revision();
+    let is_reusable = set.status().observed_generation() == set.generation()
+        && !name.is_empty()
+        && all.iter().all(|revision| revision.name() != name)
+        && pods.iter().any(|pod| revision_of(pod) == name);
+    is_reusable.then_some(name)
 }
 
 /// The current and the update revision; `None` while the update revision has yet to be created.
@@ -48,9 +64,15 @@ pub(super) fn find(
         // The first status turns no count into 0. If that changed the hash, a revision that is deleted would return
         // under another name, and restart every pod.
         let collisions = set.status().collision_count().filter(|count| *count != 0);
-        let new = history::make(set.as_ref(), spec.template(), highest + 1, collisions, HASH_LABEL);
+        let mut new = history::make(set.as_ref(), spec.template(), highest + 1, collisions, HASH_LABEL);
         let mut collided = set.as_ref().clone();
         collided.status_mut().set(StatefulSetStatus::COLLISION_COUNT, collisions.unwrap_or(0) + 1);
+        if let Some(name) = deleted_name(set, all, pods).filter(|name| *name != new.name()) {
+            new.metadata_mut().set(ObjectMeta::NAME, name);
+            set_label(new.metadata_mut(), HASH_LABEL, name.rsplit('-').next().unwrap_or(name));
+            // If the name is taken, the next pass must not try it again.
+            collided.status_mut().remove(StatefulSetStatus::UPDATE_REVISION);
+        }
         history::create(plan, &new, Action::update_status(&collided));
         return None;
     };

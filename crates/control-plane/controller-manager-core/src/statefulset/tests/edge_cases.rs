@@ -7,7 +7,7 @@ use isopod_api::view::core::PodSpec;
 use isopod_api::view::meta::ObjectMeta;
 
 use super::*;
-use crate::meta::controller_ref;
+use crate::meta::{controller_ref, set_label};
 use crate::plan::describe;
 
 /// A settled set of three pods with one claim each.
@@ -89,6 +89,23 @@ fn a_deleted_revision_returns_without_restarting_a_pod() {
     w.revisions.clear();
     w.log.clear();
     w.check(expect![""]);
+}
+
+#[test]
+fn a_deleted_revision_of_another_hash_keeps_its_name_unless_the_spec_has_changed() {
+    for (generation, restarts) in [(1, false), (2, true)] {
+        let mut w = world(json!({}));
+        w.settle();
+        w.revisions.clear();
+        for pod in w.pods.values_mut() {
+            set_label(pod.metadata_mut(), REVISION_HASH, "db-old");
+        }
+        w.set.status_mut().set(StatefulSetStatus::UPDATE_REVISION, "db-old");
+        w.set.metadata_mut().set(ObjectMeta::GENERATION, generation);
+        w.settle();
+        assert_eq!(w.log.contains("delete"), restarts, "{}", w.log);
+        assert_eq!(w.revisions[0].name() != "db-old", restarts);
+    }
 }
 
 #[test]
