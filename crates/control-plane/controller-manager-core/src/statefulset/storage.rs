@@ -3,7 +3,7 @@
 //! Only references to the set and to the claim's own pod are ever changed. A claim that refers to an earlier set or pod
 //! of the same name is left to the garbage collector.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use isopod_api::kind::{ApiObject, BuiltInKind};
@@ -141,20 +141,30 @@ impl Pass<'_> {
 
     /// Updates of the claims that would be deleted with an owner although the policy retains them.
     pub(super) fn release_claims(&self) -> Vec<Action> {
-        let owned = self.claims.values().filter(|claim| !claim.owners().is_empty());
-        owned.filter_map(|claim| self.release_claim(claim)).collect()
+        let owned: Vec<_> = self.claims.values().filter(|claim| !claim.owners().is_empty()).collect();
+        if owned.is_empty() {
+            return Vec::new();
+        }
+        let wanted = self.replicas.iter().flatten().map(|pod| (pod.name(), (Arc::as_ref(pod), false)));
+        let condemned = self.condemned.iter().map(|pod| (pod.name(), (Arc::as_ref(pod), true)));
+        let pods: BTreeMap<&str, (&Pod, bool)> = wanted.chain(condemned).collect();
+        owned.into_iter().filter_map(|claim| self.release_claim(claim, &pods)).collect()
     }
 
-    fn release_claim(&self, claim: &PersistentVolumeClaim) -> Option<Action> {
+    /// `pods` has each pod by name, and whether it is condemned.
+    fn release_claim(
+        &self,
+        claim: &PersistentVolumeClaim,
+        pods: &BTreeMap<&str, (&Pod, bool)>,
+    ) -> Option<Action> {
         let (with_set, with_pod) = retention(self.set);
         if with_set && claim.owners().iter().all(|owner| names(owner, self.set)) {
             return None;
         }
         let name = format!("{}-{}", self.set.name(), claim_ordinal(self.set, claim.name())?);
         let absent = Pod::named(self.set.namespace(), &name);
-        let present = self.pods().find(|pod| pod.name() == name);
-        let pod = present.map_or(&absent, Arc::as_ref);
-        let condemned = self.condemned.iter().any(|pod| pod.name() == name);
+        let present = pods.get(name.as_str()).copied();
+        let (pod, condemned) = present.unwrap_or((&absent, false));
         let is_obsolete = |owner: &OwnerReference| {
             (names(owner, self.set) && !with_set) || (names(owner, pod) && !(with_pod && condemned))
         };
@@ -162,7 +172,7 @@ impl Pass<'_> {
             return None;
         }
         let mut update = self.update_claim(pod, &owned_claim(self.set, pod, condemned, claim)?);
-        update.on_ok.extend(present.map(|pod| self.succeeded("Update", "SuccessfulUpdate", pod)));
+        update.on_ok.extend(present.map(|_| self.succeeded("Update", "SuccessfulUpdate", pod)));
         Some(update)
     }
 
