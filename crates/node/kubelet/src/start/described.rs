@@ -12,7 +12,7 @@ use super::{
 use crate::cgroups::Cgroups;
 use crate::config::{Config, Machine};
 use crate::node::placement::Placement;
-use crate::{Error, blocking, csi, node};
+use crate::{Error, csi, node};
 
 /// As [`run`](super::run), but uses nothing of the host except plain files in the configured directories.
 ///
@@ -30,7 +30,7 @@ pub fn run_on(
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        blocking::stay_on_this_thread();
+        Machine::take_this_thread();
         let csi_drivers = machine.csi_drivers.clone();
         config.machine = Some(machine);
         config.validate()?;

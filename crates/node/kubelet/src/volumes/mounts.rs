@@ -162,7 +162,7 @@ pub(crate) fn below(root: &Path) -> Vec<PathBuf> {
 
 /// As [`below`], from the mount table. A table that cannot be read must not pass for an empty one before a removal.
 fn listed_below(root: &Path) -> Result<Vec<PathBuf>, MountError> {
-    let mut out = isopod_host::mounts::points_below(&resolve_parent(root)).map_err(|source| MountError {
+    let mut out = mount_table::points_below(&resolve_parent(root)).map_err(|source| MountError {
         what: "list the mounts below",
         path: root.to_owned(),
         source,
