@@ -320,6 +320,13 @@ impl State {
                 None => self.wake(&ClusterEvent::PodAssigned(&info), Trigger::ASSIGNED_POD_ADD, now),
                 Some((None, _)) => {}
             }
+            // Its requests and its anti-affinity have kept other pods off the node that it was nominated to.
+            if let Change::Updated { old, .. } = change
+                && old.spec().node_name().is_empty()
+                && nominated(old).is_some_and(|left| left != node)
+            {
+                self.wake(&ClusterEvent::PodRemoved(&info), Trigger::ASSIGNED_POD_DELETE, now);
+            }
         } else if !self.assumed.contains(uid) {
             self.waiting(change, uid, now);
         } else if self.queue.history(uid).is_some() {

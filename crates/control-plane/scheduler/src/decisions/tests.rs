@@ -124,7 +124,9 @@ fn cleared_nomination_requeues_other_pods() {
         json!({"spec": {"schedulingGates": [{"name": "g"}]}, "status": {"nominatedNodeName": "n"}}),
     );
     let cleared = large("nominee", json!({"spec": {"schedulingGates": [{"name": "g"}]}}));
-    for change in [Change::Deleted(nominee.clone()), Change::Updated { old: nominee.clone(), new: cleared }] {
+    let bound = large("nominee", json!({"spec": {"nodeName": "elsewhere"}}));
+    let updated = |new| Change::Updated { old: nominee.clone(), new };
+    for change in [Change::Deleted(nominee.clone()), updated(cleared), updated(bound)] {
         let mut state = with_node();
         state.pod_changed(&Change::Added(nominee.clone()), NOW);
         assert_eq!(
