@@ -18,6 +18,8 @@ const UPTIME_SECONDS: i64 = 1_000_000;
 thread_local! {
     /// The virtual time since the start, on a simulation's thread.
     static ELAPSED: Cell<Option<Duration>> = const { Cell::new(None) };
+    /// How often the wall clock was read at this virtual time.
+    static READINGS: Cell<u64> = const { Cell::new(0) };
     /// The state of a SplitMix64 generator.
     static ENTROPY: Cell<u64> = const { Cell::new(0) };
 }
@@ -45,7 +47,14 @@ pub(super) fn enter(seed: u64) {
 
 /// Moves the calling thread's clocks.
 pub(super) fn set_elapsed(elapsed: Duration) {
-    ELAPSED.set(Some(elapsed));
+    if ELAPSED.replace(Some(elapsed)) != Some(elapsed) {
+        READINGS.set(0);
+    }
+}
+
+/// The virtual time since the start, on a simulation's thread.
+pub(super) fn elapsed() -> Option<Duration> {
+    ELAPSED.get()
 }
 
 fn next_random() -> u64 {
@@ -58,11 +67,15 @@ fn next_random() -> u64 {
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn __wrap_clock_gettime(clock: clockid_t, time: *mut timespec) -> c_int {
-    let Some(elapsed) = ELAPSED.get() else {
+    let Some(mut elapsed) = ELAPSED.get() else {
         // SAFETY: the arguments are the caller's.
         return unsafe { __real_clock_gettime(clock, time) };
     };
     let is_wall_clock = matches!(clock, libc::CLOCK_REALTIME | libc::CLOCK_REALTIME_COARSE);
+    if is_wall_clock {
+        // Like a real one, it never shows the same nanosecond twice. The names of Events rely on that.
+        elapsed += Duration::from_nanos(READINGS.replace(READINGS.get() + 1));
+    }
     let start = if is_wall_clock { START.as_second() } else { UPTIME_SECONDS };
     let now =
         timespec { tv_sec: start + elapsed.as_secs().cast_signed(), tv_nsec: elapsed.subsec_nanos().into() };

@@ -17,9 +17,9 @@ pub const START: Timestamp = Timestamp::constant(1_893_456_000, 0);
 /// The futures of all components are polled on this stack, which a debug build uses heavily.
 const STACK_BYTES: usize = 64 << 20;
 
-/// The virtual wall clock.
+/// The virtual wall clock. Reading it does not affect the run.
 pub fn now() -> Timestamp {
-    Timestamp::now()
+    libc::elapsed().map_or_else(Timestamp::now, |elapsed| START + elapsed)
 }
 
 /// The virtual time since `earlier`, or zero.
@@ -63,9 +63,10 @@ mod tests {
         let (monotonic, wall) = isolate(1, async || {
             let start = Instant::now();
             tokio::time::sleep(day).await;
-            (start.elapsed(), now())
+            (start.elapsed(), [Timestamp::now(), now(), Timestamp::now()])
         });
-        assert_eq!((monotonic, wall), (day, START + day));
+        assert_eq!(monotonic, day);
+        assert_eq!(wall, [START + day, START + day, START + day + Duration::from_nanos(1)]);
     }
 
     #[test]
