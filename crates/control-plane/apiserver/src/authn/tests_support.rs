@@ -35,7 +35,10 @@ pub(crate) fn parts(headers: &[(&str, &str)]) -> http::request::Parts {
 
 /// A fixed set of objects.
 #[derive(Default)]
-pub(crate) struct Fixed(HashMap<(String, String, String), Value>);
+pub(crate) struct Fixed {
+    objects: HashMap<(String, String, String), Value>,
+    lists_fail: bool,
+}
 
 impl Fixed {
     pub(crate) fn new(objects: &[(&str, &str, &str, Value)]) -> Self {
@@ -46,11 +49,16 @@ impl Fixed {
         fixed
     }
 
+    /// Objects that cannot be listed.
+    pub(crate) fn unreadable() -> Self {
+        Self { lists_fail: true, ..Self::default() }
+    }
+
     pub(crate) fn set(&mut self, resource: &str, namespace: &str, name: &str, object: Option<Value>) {
         let key = (resource.to_owned(), namespace.to_owned(), name.to_owned());
         match object {
-            Some(object) => self.0.insert(key, object),
-            None => self.0.remove(&key),
+            Some(object) => self.objects.insert(key, object),
+            None => self.objects.remove(&key),
         };
     }
 }
@@ -64,7 +72,7 @@ impl Objects for Fixed {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, Status> {
-        Ok(self.0.get(&(resource.to_owned(), namespace.to_owned(), name.to_owned())).cloned())
+        Ok(self.objects.get(&(resource.to_owned(), namespace.to_owned(), name.to_owned())).cloned())
     }
 
     async fn get_latest(
@@ -78,8 +86,11 @@ impl Objects for Fixed {
     }
 
     async fn list(&self, _group: &str, resource: &str, namespace: &str) -> Result<Vec<Value>, Status> {
+        if self.lists_fail {
+            return Err(Status::internal("the store is unavailable"));
+        }
         let chosen = self
-            .0
+            .objects
             .iter()
             .filter(|((r, ns, _), _)| r == resource && (namespace.is_empty() || ns == namespace));
         Ok(chosen.map(|(_, object)| object.clone()).collect())

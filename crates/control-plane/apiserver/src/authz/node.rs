@@ -122,18 +122,50 @@ impl Authorizer for Node {
         }
         let request = request(attributes);
         let relation = required_relation(&self.rules, node, &request);
-        let reason = match &relation {
+        let failed = |status: Status| Decision::Failed { reason: status.message, denies: false };
+        let otherwise = match &relation {
             Ok(relation) => match self.is_related(node, *relation, &request).await {
                 Ok(true) => return Decision::Allow(String::new()),
-                Ok(false) => NodeDenial::Unrelated(node.to_owned()).to_string(),
-                Err(status) => status.message,
+                Ok(false) => Decision::NoOpinion(NodeDenial::Unrelated(node.to_owned()).to_string()),
+                Err(status) => failed(status),
             },
-            Err(denial) => denial.to_string(),
+            Err(denial) => Decision::NoOpinion(denial.to_string()),
         };
         match self.ingress_nodes.allow(&*self.objects, node, &request, relation.ok()).await {
             Ok(true) => Decision::Allow("the node is labelled to serve Ingresses".to_owned()),
-            Ok(false) => Decision::NoOpinion(reason),
-            Err(status) => Decision::NoOpinion(status.message),
+            Ok(false) => otherwise,
+            Err(status) => failed(status),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::rbac::Rbac;
+    use super::*;
+    use crate::authn::tests_support::Fixed;
+
+    #[tokio::test]
+    async fn node_and_rbac_authorizers_fail_instead_of_forbidding_while_the_store_is_unreadable() {
+        let user = UserInfo::authenticated("system:node:n1", &["system:nodes"]);
+        let attributes = Attributes {
+            verb: Verb::Get,
+            resource: "secrets".into(),
+            namespace: "default".into(),
+            name: "token".into(),
+            is_resource: true,
+            ..Attributes::default()
+        };
+        for is_readable in [true, false] {
+            let objects = Arc::new(if is_readable { Fixed::new(&[]) } else { Fixed::unreadable() });
+            let authorizers: [&dyn Authorizer; 2] = [&Node::new(objects.clone()), &Rbac::new(objects)];
+            for authorizer in authorizers {
+                match authorizer.authorize(&user, &attributes).await {
+                    Decision::NoOpinion(_) if is_readable => {}
+                    Decision::Failed { denies: false, .. } if !is_readable => {}
+                    other => panic!("{}, readable={is_readable}: {other:?}", authorizer.name()),
+                }
+            }
         }
     }
 }

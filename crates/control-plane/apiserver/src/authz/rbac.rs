@@ -132,7 +132,8 @@ impl Authorizer for Rbac {
 
     async fn authorize(&self, user: &UserInfo, attributes: &Attributes) -> Decision {
         if let Err(status) = self.refresh().await {
-            return Decision::NoOpinion(format!("RBAC: roles cannot be read: {}", status.message));
+            let reason = format!("RBAC: roles cannot be read: {}", status.message);
+            return Decision::Failed { reason, denies: false };
         }
         match self.index.read().authorize(user, &request(attributes)) {
             RbacDecision::Allowed(reason) => Decision::Allow(reason),
