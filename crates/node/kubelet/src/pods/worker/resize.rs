@@ -82,16 +82,18 @@ impl Worker {
     pub(super) fn settle_resources(&mut self) {
         let wanted = resize::wanted(&self.pod);
         let over = self.memory.ending.is_some() || self.pod.metadata().is_deleting();
-        if !resize::differs(&wanted, &self.resources.allocated) {
+        let is_resized = resize::differs(&wanted, &self.resources.allocated);
+        if !is_resized {
             // This includes other spellings of the same quantities, and resources that cannot be resized in place.
             self.resources.allocated = wanted;
             self.resources.judged = None;
         } else if over {
+            // A pod that is ending keeps its allocation, and the resize gets no verdict.
             self.resources.retry_at = None;
         } else {
             self.evaluate_resize(wanted);
         }
-        if self.resources.judged.is_some() {
+        if self.resources.judged.is_some() || (over && is_resized) {
             self.pod = Arc::new(resize::with(&self.pod, &self.resources.allocated));
         }
         let deferred = !over && matches!(self.resources.judged, Some((_, Verdict::Deferred(_))));
