@@ -132,6 +132,11 @@ impl Volumes {
         let Some(claim) = chosen.filter(|claim| self.respecified.is_known(claim.uid(), world)) else {
             return Ok(());
         };
+        // A volume that has lost its claimRef goes back to the claim that is bound to it, whose data it holds.
+        let was_bound = claim.metadata().annotations().contains_key("pv.kubernetes.io/bind-completed");
+        if was_bound && claim.spec().volume_name() == old.name() {
+            return Ok(());
+        }
         // A claim that names its volume is bound regardless of its selector.
         let is_selected = claim.spec().volume_name() == old.name() || selects(claim, old);
         require(fits(old, claim) && is_selected, "volume-fits-claim", || {
