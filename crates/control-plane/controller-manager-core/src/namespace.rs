@@ -2,16 +2,18 @@
 //!
 //! Pods are deleted first and everything else only once they are gone, so that objects that protect pods, such as
 //! NetworkPolicies, outlive them. Matches upstream's pkg/controller/namespace/deletion, including conditions and
-//! messages.
+//! messages, except that Jobs do not wait for the pods that they hold.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use isopod_api::view::View;
+use isopod_api::view::batch::Job;
 use isopod_api::view::core::{Namespace, NamespaceCondition, NamespacePhase, NamespaceSpec, NamespaceStatus};
 use isopod_api::view::meta::ObjectMeta;
 use jiff::Timestamp;
 
+use crate::job::TRACKING;
 use crate::meta::{Meta, non_empty, plus_seconds, until};
 use crate::plan::{Action, Plan, Propagation, Resource, Step, Target};
 
@@ -76,6 +78,12 @@ pub fn order(resources: Vec<Resource>) -> (Option<Resource>, Vec<Resource>) {
     let (pods, rest): (Vec<_>, Vec<_>) =
         resources.into_iter().partition(|resource| resource.group.is_empty() && resource.plural == "pods");
     (pods.into_iter().next(), rest)
+}
+
+/// The resource that must not wait for the pods that remain. A Job with `backoffLimitPerIndex` keeps its finalizer on a
+/// failed pod until it has created the replacement, which a terminating namespace refuses.
+pub fn holder_of_pods(pods: &Report) -> Option<Resource> {
+    pods.finalizers.contains_key(TRACKING).then(Resource::of::<Job>)
 }
 
 /// The writes that follow a pass over the namespace's content, which began at `now`.
@@ -309,6 +317,13 @@ mod tests {
             NamespaceDeletionContentFailure False ContentDeleted All content successfully deleted, may be waiting on finalization
             NamespaceContentRemaining True SomeResourcesRemain Some resources are remaining: pods. has 2 resource instances
             NamespaceFinalizersRemaining True SomeFinalizersRemain Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances"#]].assert_eq(&text.join("\n"));
+    }
+
+    #[test]
+    fn jobs_do_not_wait_for_pods_that_they_hold() {
+        let held = |name: &str| Report { finalizers: [(name.to_owned(), 1)].into(), ..Report::default() };
+        assert_eq!(holder_of_pods(&held(TRACKING)), Some(Resource::of::<Job>()));
+        assert_eq!(holder_of_pods(&held("example.com/hold")), None);
     }
 
     #[test]

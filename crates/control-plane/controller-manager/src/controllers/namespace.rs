@@ -10,7 +10,8 @@ use isopod_api::view::core::{Namespace, Pod};
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::namespace::{
-    Report, conclude, delete_content, estimate_seconds, is_finalized, mark_terminating, order, wants_work,
+    Report, conclude, delete_content, estimate_seconds, holder_of_pods, is_finalized, mark_terminating,
+    order, wants_work,
 };
 use isopod_controller_manager_core::plan::{Action, Plan, Resource, Target};
 
@@ -100,6 +101,9 @@ async fn content(name: &str, executor: &Executor, context: &Context) -> Result<R
     if let Some(pods) = pods.as_ref().and_then(of) {
         let now = context.now();
         clear(name, pods, executor, now).await.into_report(&mut report);
+        if let Some(holder) = holder_of_pods(&report).as_ref().and_then(of) {
+            clear(name, holder, executor, now).await.into_report(&mut report);
+        }
         if !report.remaining.is_empty() || !report.content_failures.is_empty() {
             return Ok(report);
         }
