@@ -6,7 +6,7 @@ use isopod_api::view::core::{PersistentVolumeClaim, Pod};
 use isopod_rules::volumes::ephemeral_claim_name;
 
 use crate::meta::{Meta, dependent, reference};
-use crate::plan::{Action, Event, Plan, Tail, Tolerate};
+use crate::plan::{Action, Event, Guard, Plan, Tail, Target, Tolerate};
 use crate::pods;
 
 /// Creates the pod's missing PVCs. `find` looks up a PVC in the pod's namespace by name.
@@ -35,9 +35,12 @@ pub fn reconcile(pod: &Pod, find: impl Fn(&str) -> Option<PersistentVolumeClaim>
         let text = format!("ephemeral volume {}: create PVC {name}: ", volume.name());
         let claim = dependent::<PersistentVolumeClaim>(pod, &name, template.metadata())
             .with(PersistentVolumeClaim::SPEC, template.spec());
+        // If only the cache still has the pod, the PVC would be collected and created again without a pause.
+        let guard = Guard { target: Target::of(pod), uid: pod.uid().to_owned(), gone: false };
         // `AlreadyExists` is retried: the PVC may be that of an earlier pod of the same name.
         plan.push(
             Action::create(&claim)
+                .guarded(guard)
                 .tolerating(Tolerate { terminating: true, ..Tolerate::default() })
                 .err_event(failed(text).tail(Tail::Error)),
         );
@@ -70,6 +73,8 @@ mod tests {
             "p-taken" => Some(claim(None)),
             _ => None,
         });
+        let guard = Guard { target: Target::of(&pod), uid: "u".to_owned(), gone: false };
+        assert_eq!(plan.actions().next().unwrap().guard, Some(guard));
         assert_eq!(
             describe(&plan),
             "create persistentvolumeclaims/p-new\n\
