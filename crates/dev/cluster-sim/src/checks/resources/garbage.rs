@@ -1,6 +1,6 @@
 //! The garbage collector deletes what has lost all its owners and nothing else, and every deletion completes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use isopod_api::view::View;
 use isopod_api::view::core::Pod;
@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use super::knowledge::{Changes, Disruptions};
 use super::{drops_finalizer, has_kubelet};
 use crate::checks::{Check, Verdict, require};
-use crate::world::{Component, Occurrence, World, Write, describe, kind_of};
+use crate::world::{Component, Occurrence, Verb, World, Write, describe, kind_of};
 
 const COLLECTOR: &str = "generic-garbage-collector";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -29,15 +29,21 @@ pub(super) struct Garbage {
     /// For the dependents that an orphan deletion has missed, by UID: the owner's UID, and when it was released.
     missed: BTreeMap<String, (String, Timestamp)>,
     disruptions: Disruptions,
+    /// The resources whose last list by an informer of a controller manager has failed.
+    unlisted: BTreeSet<(Component, String)>,
+    /// The resource of each kind.
+    resources: BTreeMap<&'static str, &'static str>,
 }
 
 impl Check for Garbage {
     fn observe(&mut self, occurrence: &Occurrence, world: &World) -> Verdict {
         self.disruptions.observe(occurrence, world);
+        self.note_list(occurrence);
         let Occurrence::Write(write) = occurrence else { return Ok(()) };
         if write.is_routine() {
             return Ok(());
         }
+        self.resources.insert(write.kind, write.resource);
         let uid = write.object().metadata().uid();
         if let Some(new) = &write.new {
             let before = write.old.as_ref().map(references).unwrap_or_default();
@@ -69,6 +75,29 @@ impl Check for Garbage {
 }
 
 impl Garbage {
+    fn note_list(&mut self, occurrence: &Occurrence) {
+        if let Occurrence::Response { request, status } = occurrence
+            && request.verb == Verb::List
+            && request.sender.controller.is_none()
+            && matches!(request.sender.component, Component::ControllerManager(_))
+        {
+            let key = (request.sender.component, request.resource.clone());
+            match status {
+                200 => self.unlisted.remove(&key),
+                _ => self.unlisted.insert(key),
+            };
+        }
+    }
+
+    /// After 30 s the collector goes on without a resource that it cannot list. The informer's back-off can outlast the
+    /// fault, and so the horizon.
+    fn is_unlisted(&self, dependent: &Value, write: &Write) -> bool {
+        let asked = write.request.as_ref().zip(self.resources.get(kind_of(dependent)));
+        asked.is_some_and(|(request, resource)| {
+            self.unlisted.contains(&(request.sender.component, (*resource).to_owned()))
+        })
+    }
+
     /// What existed at an orphan deletion stays, however stale the collector's cache is. Only the process that released
     /// the owner knows how it was deleted.
     fn spares_orphans(&mut self, old: &Value, write: &Write, world: &World) -> Verdict {
@@ -111,8 +140,9 @@ impl Garbage {
         if write.starts_deletion() || !(orphans || unblocks) {
             return Ok(());
         }
-        let mut known =
-            dependents(old, world).filter(|(other, _)| self.linked.is_known(other.metadata().uid(), world));
+        let mut known = dependents(old, world).filter(|(other, _)| {
+            self.linked.is_known(other.metadata().uid(), world) && !self.is_unlisted(other, write)
+        });
         known.try_for_each(|(dependent, blocks)| {
             let detail = || format!("{} still owns {}", describe(old), describe(dependent));
             require(!orphans || dependent.metadata().is_deleting(), "dependents-are-orphaned-first", detail)?;
