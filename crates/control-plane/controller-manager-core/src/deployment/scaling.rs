@@ -146,10 +146,11 @@ impl Pass {
             sizes.push((index, self.sets[index].replicas() + share));
             added += share;
         }
-        if let Some(first) = sizes.first_mut()
-            && to_add != 0
-        {
-            first.1 = (first.1 + to_add - added).max(0);
+        // The first set gets what is left over. What it is too small to give comes from the next ones.
+        for (_, size) in &mut sizes {
+            let change = (to_add - added).max(-*size);
+            *size += change;
+            added += change;
         }
         self.spare_available(&mut sizes);
         for (index, size) in sizes {
@@ -184,7 +185,8 @@ impl Pass {
         }
         let allowed = to_add - added;
         let fraction = self.fraction(index);
-        if to_add > 0 { fraction.min(allowed) } else { fraction.max(allowed) }
+        // An outdated `max-replicas` annotation must not make a set grow while there are too many pods.
+        if to_add > 0 { fraction.min(allowed) } else { fraction.max(allowed).min(0) }
     }
 
     fn fraction(&self, index: usize) -> i64 {

@@ -144,6 +144,12 @@ fn scaling_keeps_the_proportions() {
 }
 
 #[test]
+fn outdated_max_replicas_annotation_does_not_exceed_the_surge() {
+    assert_eq!(scaled(&[3, 7], "1", 0, 7), [3, 4]);
+    assert_eq!(scaled(&[3, 3, 3], "1", 0, 2), [0, 0, 2]);
+}
+
+#[test]
 fn invalid_max_replicas_annotation_falls_back_to_the_status() {
     for max in ["", "0", "-5", "4294967296"] {
         assert_eq!(scaled(&[3, 2], max, 0, 10), [6, 4], "{max}");
