@@ -31,6 +31,9 @@ use shares::WorkerShares;
 /// When a key that waits for its cache is reconciled anyway: just after the wait has timed out.
 const UNSETTLED_RECHECK: Duration = own_writes::TIMEOUT.saturating_add(Duration::from_secs(1));
 
+/// How often it is reconciled after that, while it waits for a later write.
+const OVERDUE_RECHECK: Duration = Duration::from_secs(30);
+
 type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// A loop that runs until shutdown.
 pub(crate) type Running = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -260,6 +263,7 @@ impl ControlLoop {
             own_writes: self.own_writes,
             retry: self.retry,
             failures: Mutex::default(),
+            unsettled: Mutex::default(),
             executor,
             work,
         });
@@ -334,6 +338,8 @@ struct Worker {
     retry: Option<Exponential>,
     /// Consecutive failures of each key, if the loop has its own back-off.
     failures: Mutex<HashMap<ObjectKey, u32>>,
+    /// Since when each key has been waiting for its cache.
+    unsettled: Mutex<HashMap<ObjectKey, tokio::time::Instant>>,
     executor: Arc<Executor>,
     work: Work,
 }
@@ -366,7 +372,7 @@ impl Worker {
             }
             if !self.is_settled(&key) {
                 // The event that would end the wait may never come.
-                self.queue.add_after(key.clone(), UNSETTLED_RECHECK);
+                self.recheck(&key);
             }
             self.queue.done(&key);
         }
@@ -380,8 +386,19 @@ impl Worker {
         *count = count.saturating_add(1);
     }
 
+    /// The queue keeps only a key's earliest timer, so each pass asks for what remains of the wait.
+    fn recheck(&self, key: &ObjectKey) {
+        let now = tokio::time::Instant::now();
+        let waited = now - *self.unsettled.lock().entry(key.clone()).or_insert(now);
+        self.queue.add_after(key.clone(), UNSETTLED_RECHECK.saturating_sub(waited).max(OVERDUE_RECHECK));
+    }
+
     fn is_settled(&self, key: &ObjectKey) -> bool {
-        self.own_writes.seen(key) && self.expectations.satisfied(key)
+        let settled = self.own_writes.seen(key) && self.expectations.satisfied(key);
+        if settled {
+            self.unsettled.lock().remove(key);
+        }
+        settled
     }
 
     async fn process(&self, key: &ObjectKey) -> SyncResult {
@@ -479,6 +496,7 @@ mod tests {
             own_writes: OwnWrites::default(),
             retry: None,
             failures: Mutex::default(),
+            unsettled: Mutex::default(),
             executor: Arc::new(Executor::new(kube::Client::new(service, "d"), "test")),
             work,
         }
@@ -504,6 +522,12 @@ mod tests {
     async fn unmet_expectation_expires_and_triggers_a_reconcile() {
         assert_eq!(passes(None, 0, Plan::nothing).await, [0]);
         assert_eq!(passes(None, 1, Plan::nothing).await, [0, 301]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_earlier_pass_does_not_postpone_the_reconcile_after_an_expiry() {
+        let plan = || Plan { requeue_after: Some(Duration::from_secs(200)), ..Plan::nothing() };
+        assert_eq!(passes(None, 1, plan).await, [0, 200, 301, 501]);
     }
 
     #[test]
