@@ -1,19 +1,22 @@
 //! Since when the cluster has been left alone, and until when its controllers may be waiting to retry.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use jiff::Timestamp;
 
 use crate::isolation::START;
-use crate::script::Fault;
-use crate::world::{Component, Occurrence, Request, Sender, World};
+use crate::script::{Fault, Recovery};
+use crate::world::{Component, Occurrence, Request, Sender, World, Write};
 
 /// How long after a disturbance leaders are elected, watches resume and nodes report again.
 pub(super) const RECOVERY: Duration = Duration::from_secs(60);
 
 /// The longest back-off of a work queue.
 pub(super) const RETRY_MAX: Duration = Duration::from_secs(1000);
+
+/// How long a controller waits for its cache to show an object that it has created.
+const EXPECTATION_TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// Whether an occurrence comes from outside the cluster: a user's write, or the start or the end of a fault.
 pub(in crate::checks) fn is_disturbance(occurrence: &Occurrence) -> bool {
@@ -29,9 +32,18 @@ fn back_off(failures: u32) -> Duration {
     (Duration::from_millis(5) * (1 << failures.min(20))).min(RETRY_MAX)
 }
 
+/// Whether a fault keeps a write from ever reaching the controllers as an event.
+fn loses_event(fault: &Fault, write: &Write) -> bool {
+    let Fault::StaleCache { of, resource, then: Recovery::Relist, .. } = fault else { return false };
+    matches!(of, Component::ControllerManager(_) | Component::ApiServer(_))
+        && resource.as_ref().is_none_or(|resource| resource == write.resource)
+}
+
 #[derive(Default)]
 pub(super) struct Calm {
     disturbed: Timestamp,
+    /// The UIDs of the objects that controllers have created since the cluster was last free of faults.
+    unconfirmed: BTreeSet<String>,
     /// The failures in a row, by sender, resource, namespace and name.
     failures: BTreeMap<(Sender, String, String, String), u32>,
     /// When the last retry of a refused request is due, by namespace. The empty one stands for all.
@@ -44,6 +56,7 @@ impl Calm {
             self.disturbed = world.now;
         }
         match occurrence {
+            Occurrence::Write(write) if !write.is_routine() => self.follow_creation(write, world),
             Occurrence::Response { request, status } if request.sender.controller.is_some() => {
                 self.count(request, *status, world.now);
             }
@@ -57,6 +70,22 @@ impl Calm {
                 self.expect_retry("", world.now + back_off(*count))
             }
             _ => {}
+        }
+    }
+
+    /// A cache never shows an object that comes and goes while its events are lost. As upstream, the creator then waits
+    /// until its expectation expires.
+    fn follow_creation(&mut self, write: &Write, world: &World) {
+        let meta = write.object().metadata();
+        if world.faults.is_empty() {
+            self.unconfirmed.clear();
+        } else if write.old.is_none() && write.sender().is_some_and(|sender| sender.controller.is_some()) {
+            self.unconfirmed.insert(meta.uid().to_owned());
+        } else if write.new.is_none()
+            && self.unconfirmed.remove(meta.uid())
+            && world.faults.iter().any(|fault| loses_event(fault, write))
+        {
+            self.expect_retry(meta.namespace(), world.now + EXPECTATION_TIMEOUT);
         }
     }
 
