@@ -1,5 +1,7 @@
 //! An owner creates pods, ReplicaSets, revisions and Jobs only in proportion to its size.
 
+use std::collections::BTreeMap;
+
 use isopod_api::Value;
 use isopod_api::view::View;
 use isopod_api::view::core::Pod;
@@ -17,11 +19,19 @@ const BURST_BASE: f64 = 10.0;
 const PER_SECOND: f64 = 1.0 / 30.0;
 
 #[derive(Default)]
-pub(super) struct Creations(Budgets);
+pub(super) struct Creations {
+    budgets: Budgets,
+    /// The largest size of each owner since the budgets were renewed, since a rollout shrinks one that has spent more.
+    largest: BTreeMap<String, f64>,
+}
 
 impl Check for Creations {
     fn observe(&mut self, occurrence: &Occurrence, world: &World) -> Verdict {
-        let (false, Occurrence::Write(write)) = (self.0.renew(occurrence), occurrence) else { return Ok(()) };
+        if self.budgets.renew(occurrence) {
+            self.largest.clear();
+            return Ok(());
+        }
+        let Occurrence::Write(write) = occurrence else { return Ok(()) };
         if write.old.is_some() || !matches!(write.kind, "Pod" | "ReplicaSet" | "ControllerRevision" | "Job") {
             return Ok(());
         }
@@ -34,7 +44,15 @@ impl Check for Creations {
             ("Pod", _) => ("", replicas(owner, world)),
             _ => ("", 1.0),
         };
-        let spent = self.0.charge((owner.metadata().uid(), write.kind, slot), PER_SECOND * size, world.now);
+        let spent =
+            self.budgets.charge((owner.metadata().uid(), write.kind, slot), PER_SECOND * size, world.now);
+        let size = if write.kind == "Pod" {
+            let largest = self.largest.entry(owner.metadata().uid().to_owned()).or_default();
+            *largest = size.max(*largest);
+            *largest
+        } else {
+            size
+        };
         // Each completion of a Job takes a pod, however short.
         let completions = owner["spec"]["completions"].as_f64().unwrap_or(0.0);
         let rule = format!("{}-{}-flood", kind_of(owner), write.kind).to_lowercase();
