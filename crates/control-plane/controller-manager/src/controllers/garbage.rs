@@ -260,10 +260,10 @@ impl Collector {
             return Err(Retry::OwnerCycle);
         }
         if let Some(action) = decide(&latest, &owners, dependents.len()) {
-            return self.run_on(&latest, action).await;
+            self.run_on(&latest, action).await?;
         }
         if is_virtual {
-            // It exists, but no informer has reported it. Retry, or the virtual node would stay forever.
+            // No informer has reported it, so none may report its deletion. Retry, or its dependents would stay forever.
             return Err(Retry::NotObserved);
         }
         Ok(())
