@@ -181,6 +181,12 @@ fn next_step(
 fn bind(claim: &PersistentVolumeClaim, volume: &PersistentVolume) -> Plan {
     let held = volume.spec().claim_ref();
     if held.uid().is_empty() {
+        // Its provisioner may delete a Released PV at any time, so it must become Available first.
+        if phase_of(volume) == PersistentVolumePhase::Released {
+            let mut plan = Plan::nothing();
+            plan.requeue(RESYNC);
+            return plan;
+        }
         let mut changed = volume.clone();
         if !held.is_set() {
             set_annotation(changed.metadata_mut(), BY_CONTROLLER, "yes");

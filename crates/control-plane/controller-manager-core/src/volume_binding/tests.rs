@@ -410,3 +410,14 @@ fn named_pv_must_match_its_pvc_only_until_binding_completes() {
         assert_eq!(format!("{} {}", world.describe_bindings(), world.reasons.concat()), want);
     }
 }
+
+#[test]
+fn a_released_volume_is_bound_again_only_after_it_has_become_available() {
+    let mut freed = volume_of("v", json!({})).json().clone();
+    freed["status"] = json!({"phase": "Released"});
+    let claims = vec![claim_of("c", json!({"volumeName": "v"}))];
+    let mut world = World { claims, volumes: vec![object(freed)], ..World::default() };
+    assert_eq!(claim(&world.claims[0], &world.volumes, &[], &[]).actions().count(), 0);
+    world.settle();
+    assert_eq!(phase_of(&world.volumes[0]).text(), "Bound");
+}
