@@ -192,7 +192,9 @@ impl Plugin for InterPodAffinity {
             ClusterEvent::PodRemoved(other) => {
                 let repels =
                     |term: &Arc<PlacedTerm>| term.bond == TermEffect::Repels && term.peers.may_match(pod);
-                relations.is_some_and(|r| asks(&r.apart, other))
+                // A pod that matches its own affinity may go anywhere once no other pod does.
+                let may_be_first = |together| asks(together, other) && asks(together, pod);
+                relations.is_some_and(|r| asks(&r.apart, other) || may_be_first(&r.together))
                     || other.relations.iter().flat_map(|r| &r.held).any(repels)
             }
             ClusterEvent::StorageChanged | ClusterEvent::ClassChanged | ClusterEvent::NodeRemoved => false,

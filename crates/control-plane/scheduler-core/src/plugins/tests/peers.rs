@@ -1,6 +1,7 @@
 //! Tests of inter-pod affinity, anti-affinity and topology spread.
 
 use super::*;
+use crate::framework::ClusterEvent;
 use crate::schedule::Checks;
 use isopod_api::view::View;
 use isopod_api::view::core::{Namespace, Node};
@@ -58,6 +59,17 @@ fn term(key: &str, app: &str) -> Value {
 
 fn require(kind: &str, terms: Value) -> Value {
     json!({"affinity": {kind: {"requiredDuringSchedulingIgnoredDuringExecution": terms}}})
+}
+
+#[test]
+fn a_removed_peer_wakes_only_a_pod_that_can_be_the_first_of_its_group() {
+    let wakes = |app: &str, removed: &str| {
+        let pod =
+            labelled("new", "d", json!({"app": app}), require("podAffinity", json!([term(ZONE, "db")])));
+        let removed = labelled("old", "d", json!({"app": removed}), json!({}));
+        InterPodAffinity::default().hint(&ClusterEvent::PodRemoved(&removed), &pod)
+    };
+    assert_eq!([wakes("db", "db"), wakes("web", "db"), wakes("db", "web")], [true, false, false]);
 }
 
 #[test]
