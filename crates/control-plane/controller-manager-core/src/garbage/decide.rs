@@ -148,14 +148,17 @@ pub fn unblock(latest: &LiveObject) -> Option<Action> {
 
 /// The patches that orphan the dependents of `owner`, and the one that then removes its finalizer.
 pub fn orphan(owner: &LiveObject, dependents: &[LiveObject]) -> (Vec<Action>, Option<Action>) {
+    // A later deletion may have replaced the policy.
+    if !has_finalizer(&owner.meta, ORPHAN) {
+        return (Vec::new(), None);
+    }
     let uid = owner.meta.uid().to_owned();
     let cut = dependents
         .iter()
         .filter(|dependent| dependent.meta.owner_references().iter().any(|o| o.uid() == uid))
         .map(|dependent| without_owners(dependent, |reference| reference.uid() == uid))
         .collect();
-    let release = has_finalizer(&owner.meta, ORPHAN).then(|| without_finalizer(owner, ORPHAN));
-    (cut, release)
+    (cut, Some(without_finalizer(owner, ORPHAN)))
 }
 
 #[cfg(test)]
@@ -312,6 +315,13 @@ mod tests {
         assert!(show(again(&[Solid, Absent], &owners, "6")).contains(r#"[{"$patch":"delete","uid":"b"}]"#));
         assert_eq!(again(&[Absent, Absent], &[("adopter", false)], "6"), None);
         assert_eq!(again(&[Absent, Absent], &owners, "5"), None);
+    }
+
+    #[test]
+    fn nothing_is_orphaned_once_the_policy_is_replaced() {
+        let going = json!({"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": [FOREGROUND]});
+        let child = latest(meta("child", &[("parent", true)], json!({})));
+        assert_eq!(orphan(&latest(meta("parent", &[], going)), &[child]), (Vec::new(), None));
     }
 
     #[test]
