@@ -44,6 +44,8 @@ pub struct View {
     pub zones: BTreeMap<String, Option<String>>,
     /// Slices of the Service that this controller manages.
     pub slices: Vec<Arc<EndpointSlice>>,
+    /// Slices that mirror the Service's Endpoints.
+    pub mirrored: Vec<Arc<EndpointSlice>>,
     /// Each zone's share of CPU, for Services with [Topology Aware Routing](zones::wanted).
     pub shares: zones::Shares,
     /// Topology Aware Routing was switched off since the last pass.
@@ -57,10 +59,10 @@ pub fn is_headless(service: &Service) -> bool {
 
 /// Reconciles the EndpointSlices of one Service.
 pub fn reconcile(service: &Service, view: &View) -> Plan {
-    let mut plan = Plan::nothing();
     if selector(service).is_none() {
-        return plan;
+        return hand_over(service, view);
     }
+    let mut plan = Plan::nothing();
     let families = address_types(service);
     let (own, foreign): (Vec<_>, Vec<_>) =
         view.slices.iter().cloned().partition(|slice| slice.controlled_by(service.uid()));
@@ -103,13 +105,29 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
         plan.observations.push(Observation::EndpointSlicesSynced(changes.counts));
         writes.extend(changes);
     }
-    let failed = Event::warning(
+    plan.steps.extend(writes.into_steps(&failure(service)));
+    plan
+}
+
+/// Deletes the slices of a Service that has lost its selector, each only once a mirrored slice serves its address type,
+/// so that traffic has no gap. Upstream keeps them for ever.
+fn hand_over(service: &Service, view: &View) -> Plan {
+    let is_replaced = |slice: &EndpointSlice| {
+        view.mirrored.iter().any(|mirror| !mirror.deleting() && mirror.address_type() == slice.address_type())
+    };
+    let own = view.slices.iter().filter(|slice| slice.controlled_by(service.uid()) && !slice.deleting());
+    let deletes = own.filter(|slice| is_replaced(slice)).cloned().collect();
+    let mut plan = Plan::nothing();
+    plan.steps.extend(diff::Writes { deletes, ..diff::Writes::default() }.into_steps(&failure(service)));
+    plan
+}
+
+fn failure(service: &Service) -> Event {
+    Event::warning(
         reference(service),
         "FailedToUpdateEndpointSlices",
         format!("Error updating Endpoint Slices for Service {}/{}: ", service.namespace(), service.name()),
-    );
-    plan.steps.extend(writes.into_steps(&failed));
-    plan
+    )
 }
 
 /// Sets the zone hints of the endpoints, and returns the event to record.

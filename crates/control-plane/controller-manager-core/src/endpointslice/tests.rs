@@ -204,3 +204,16 @@ fn endpoints_and_slices_are_counted() {
     check(pods(60..151), diff::Counts { added: 1, removed: 60, endpoints: 91, slices: 2, ideal_slices: 1 });
     check(pods(0..0), diff::Counts { added: 0, removed: 150, endpoints: 0, slices: 1, ideal_slices: 1 });
 }
+
+#[test]
+fn without_a_selector_a_slice_goes_once_its_address_type_is_mirrored() {
+    let mut service = service(json!({}));
+    let slices = stored(run(&service, vec![pod(1, true, false)], Vec::new()));
+    service.spec_mut().set(isopod_api::view::core::ServiceSpec::SELECTOR, json!({}));
+    let deletions = |family: &str| {
+        let mirrored = vec![Arc::new(EndpointSlice::from_json(json!({"addressType": family})))];
+        reconcile(&service, &View { slices: slices.clone(), mirrored, ..View::default() }).actions().count()
+    };
+    assert!(run(&service, Vec::new(), slices.clone()).is_empty());
+    assert_eq!([deletions("IPv4"), deletions("IPv6")], [1, 0]);
+}

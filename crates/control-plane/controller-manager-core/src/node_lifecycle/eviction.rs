@@ -2,6 +2,7 @@
 //!
 //! The eviction time derives from the taint's `timeAdded`, so restarting this process does not extend it.
 //! Matches upstream's pkg/controller/tainteviction: a scheduled eviction can be cancelled, but not postponed.
+//! Unlike there, a shorter toleration hastens it.
 
 use std::time::Duration;
 
@@ -74,6 +75,14 @@ pub fn pod_deleted(namespace: &str, name: &str, uid: String, at: Timestamp, now:
     plan
 }
 
+/// The time of a `scheduled` eviction after an edit of the pod's tolerations.
+pub fn hastened(pod: &Pod, node: &Node, scheduled: Timestamp, now: Timestamp) -> Timestamp {
+    match due(pod, node, now) {
+        EvictionTime::At(at) => at.min(scheduled),
+        EvictionTime::Never | EvictionTime::Now => scheduled,
+    }
+}
+
 /// Reconciles one pod. `scheduled` is the time of its eviction, which the caller keeps between passes.
 pub fn reconcile(pod: &Pod, node: &Node, scheduled: &mut Option<Timestamp>, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
@@ -85,7 +94,8 @@ pub fn reconcile(pod: &Pod, node: &Node, scheduled: &mut Option<Timestamp>, now:
             return plan;
         }
         EvictionTime::Now => *scheduled.insert(now),
-        EvictionTime::At(at) => *scheduled.get_or_insert(at),
+        // The earlier time is not kept, since it may be that of a further taint, which may go again.
+        EvictionTime::At(at) => at.min(*scheduled.get_or_insert(at)),
     };
     if at > now {
         plan.requeue(until(at, now).max(Duration::from_millis(10)));
@@ -180,6 +190,8 @@ mod tests {
         let mut scheduled = None;
         let mut show =
             |after| crate::plan::describe(&reconcile(&pod, &node, &mut scheduled, plus_seconds(seen, after)));
+        let edited = |scheduled| hastened(&pod, &node, plus_seconds(seen, scheduled), seen);
+        assert_eq!([edited(600), edited(2)], [plus_seconds(seen, 5), plus_seconds(seen, 2)]);
         assert_eq!(show(0), "requeue 5s\n");
         assert_eq!(show(3), "requeue 2s\n");
         assert!(show(5).contains("delete pods/p"));
@@ -191,6 +203,7 @@ mod tests {
         let at = |seconds| plus_seconds(Timestamp::UNIX_EPOCH, seconds);
         for (tolerations, first_line) in [
             (json!([{"operator": "Exists", "tolerationSeconds": 3600}]), "requeue 200s"),
+            (json!([{"operator": "Exists", "tolerationSeconds": 120}]), "requeue 20s"),
             (json!([{"operator": "Exists"}]), "event TaintManagerEviction Cancelling deletion of Pod d/p"),
             (json!([]), "event TaintManagerEviction Marking for deletion Pod d/p"),
         ] {

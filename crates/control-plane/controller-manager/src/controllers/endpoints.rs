@@ -99,6 +99,7 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
     index_slices(&slices);
     control.owns::<Service, EndpointSlice>(&slices, |_, _| {});
     queue_by_label(&mut control, &slices, endpointslice::CONTROLLER);
+    queue_by_label(&mut control, &slices, mirroring::CONTROLLER);
     let nodes = context.informers.get::<Node>();
     let summaries = NodeSummaries::of(context);
     let (by_node, all_services) = (context.informers.get::<Pod>().store(), services.clone());
@@ -150,6 +151,7 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
                 zones.insert(name.to_owned(), node.labels.get(ZONE).cloned());
             }
         }
+        let mirrored = slices_of(&slices, key, mirroring::CONTROLLER);
         let slices = slices_of(&slices, key, endpointslice::CONTROLLER);
         let (shares, was_topology_aware) = if zones::wanted(&service) {
             topology_aware.lock().insert(key.clone());
@@ -157,8 +159,10 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
         } else {
             (zones::Shares::new(), topology_aware.lock().remove(key))
         };
-        let plan =
-            endpointslice::reconcile(&service, &View { pods, zones, slices, shares, was_topology_aware });
+        let plan = endpointslice::reconcile(
+            &service,
+            &View { pods, zones, slices, mirrored, shares, was_topology_aware },
+        );
         gauges.lock().set(key, &service, &plan);
         plan
     }))

@@ -234,7 +234,9 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
     let summaries = NodeSummaries::of(context);
     // The time of each scheduled eviction, with the UID of the pod, since its name can be used again.
     let scheduled: Arc<Mutex<HashMap<ObjectKey, (String, Timestamp)>>> = Arc::default();
-    let announced = scheduled.clone();
+    // The pods whose tolerations have changed since their last pass.
+    let edited: Arc<Mutex<std::collections::HashSet<ObjectKey>>> = Arc::default();
+    let (announced, edits) = (scheduled.clone(), edited.clone());
     control.on(&pods, move |queue, change| {
         let pod = change.object();
         if matches!(change, Change::Deleted(_)) {
@@ -251,6 +253,7 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
             return;
         }
         if summaries.get(podview::node(pod)).is_some_and(|node| node.has_no_execute_taint()) {
+            edits.lock().insert(change.key());
             queue.add(change.key());
         }
     });
@@ -278,6 +281,7 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
     Some(control.run_with_reads(move |key, _, client| {
         let (nodes, pods, context, scheduled) =
             (nodes.clone(), pods.clone(), context.clone(), scheduled.clone());
+        let is_edited = edited.lock().remove(&key);
         async move {
             let Some(pod) = pods.get(&key) else {
                 let cancel = |(uid, at): (String, Timestamp)| {
@@ -289,6 +293,9 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
                 scheduled.lock().remove(&key);
                 return Ok(Plan::nothing());
             };
+            if is_edited && let Some((_, at)) = scheduled.lock().get_mut(&key) {
+                *at = eviction::hastened(&pod, &node, *at, context.now());
+            }
             let remembered =
                 scheduled.lock().get(&key).filter(|(uid, _)| uid == pod.uid()).map(|(_, at)| *at);
             let mut at = remembered;

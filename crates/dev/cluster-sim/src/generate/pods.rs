@@ -36,6 +36,15 @@ pub(super) const POD: Profile = Profile {
             all.push(json!({"key": placement::TAINT, "operator": "Exists"}));
             b.patch_spec(w.any(b, "Pod"), json!({"tolerations": all}));
         }),
+        ("change the limits of the tolerations", 2, |b, w| {
+            let default = |key| json!({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300});
+            let mut all = w.base["spec"]["tolerations"].as_array().cloned().unwrap_or_default();
+            all.extend(["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"].map(default));
+            for toleration in all.iter_mut().filter(|it| !it["tolerationSeconds"].is_null()) {
+                toleration["tolerationSeconds"] = json!(b.dice.pick(&[2, 30, 300]));
+            }
+            b.patch_spec(w.any(b, "Pod"), json!({"tolerations": all}));
+        }),
         ("remove the gates", 2, |b, w| b.act(ungate(w))),
         ("disturb a pod", 6, |b, w| b.dice.choose(MOVES)(b, w)),
     ],

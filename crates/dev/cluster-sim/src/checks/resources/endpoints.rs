@@ -1,7 +1,7 @@
 //! In the end, EndpointSlices and Endpoints list exactly the pods of their Service. The cluster has only IPv4.
 //!
-//! Both sides of a rule are sorted lines of text, so that a duplicate is a difference and a failure is readable. As
-//! upstream, the objects of a Service that has lost its selector stay as they are.
+//! Both sides of a rule are sorted lines of text, so that a duplicate is a difference and a failure is readable. The
+//! Endpoints of a Service that has lost its selector stay as they are, and their mirror replaces its slices.
 
 mod writes;
 
@@ -44,6 +44,12 @@ impl Check for ServiceEndpoints {
                 endpoints_match(service, &pods, world)?;
             }
             mirror_matches(service, world)?;
+            let has_own = slices_of(service, ENDPOINT_SLICE_CONTROLLER, world).any(|slice| {
+                let mut owners = slice.metadata().owner_references().iter();
+                owners.any(|owner| owner.uid() == service.uid())
+            });
+            let has_mirror = slices_of(service, MIRRORING_CONTROLLER, world).next().is_some();
+            require(!(has_own && has_mirror), "mirror-replaces-slices", || describe(service.json()))?;
         }
         let has_service = |namespace, name| objects.get::<Service>(namespace, name).is_some();
         for endpoints in objects.all::<Endpoints>().filter(|endpoints| !endpoints.metadata().is_deleting()) {

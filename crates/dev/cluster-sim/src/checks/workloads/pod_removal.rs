@@ -23,6 +23,8 @@ pub(super) struct Removals {
     /// For each node, its NoExecute taints since it was last seen to have none, and when each was added. A removed one
     /// still counts, because an eviction that is scheduled is not postponed while another taint remains.
     taints: BTreeMap<String, Vec<(Taint, Timestamp)>>,
+    /// By UID, a pod before each edit of its tolerations, since a longer limit does not postpone an eviction.
+    edited: BTreeMap<String, Vec<Pod>>,
 }
 
 impl Rules for Removals {
@@ -37,6 +39,9 @@ impl Rules for Removals {
             self.note(node, world.now);
         }
         let Some((Some(pod), new)) = write.of::<Pod>() else { return Ok(()) };
+        if new.is_some_and(|new| new.spec().tolerations() != pod.spec().tolerations()) {
+            self.edited.entry(pod.uid().to_owned()).or_default().push(pod.clone());
+        }
         let is_by_scheduler =
             write.sender().is_some_and(|it| matches!(it.component, Component::Scheduler(_)));
         if write.is_by("pod-garbage-collector") && !is_terminal(pod) && new.is_none_or(|new| !is_active(new))
@@ -81,11 +86,15 @@ impl Removals {
             || format!("it tolerates the taints of {}", node_of(pod)),
         )?;
         let taints = self.taints.get(node_of(pod)).into_iter().flatten();
-        let first = taints
-            .flat_map(|(taint, since)| victim.versions().filter_map(|pod| due(pod, taint, *since)))
-            .min();
+        let edited = self.edited.get(pod.uid()).into_iter().flatten();
+        let versions: Vec<&Pod> = victim.versions().chain(edited).collect();
+        let first =
+            taints.flat_map(|(taint, since)| versions.iter().filter_map(|pod| due(pod, taint, *since))).min();
         insist(write, first.is_some_and(|at| at <= sight.now()), "taint-eviction-early", || {
-            format!("its toleration lasts until {first:?}")
+            first.map_or_else(
+                || "its toleration has no limit".into(),
+                |at| format!("its toleration lasts until {at}"),
+            )
         })
     }
 }
