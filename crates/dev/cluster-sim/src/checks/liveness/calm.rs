@@ -128,3 +128,49 @@ impl Calm {
             .unwrap_or(START)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+    use crate::checks::liveness::tests::{object, request};
+    use crate::script::{Setup, Span};
+
+    const MANAGER: Component = Component::ControllerManager(0);
+
+    fn stale(of: Component, resource: &str, then: Recovery) -> Fault {
+        Fault::StaleCache { of, resource: Some(resource.into()), lasts: Span(RECOVERY), then }
+    }
+
+    /// A controller's write that creates or removes a pod.
+    fn pod_write(creates: bool) -> Occurrence {
+        let pod = Some(object("Pod", "p", &json!({})));
+        let (old, new) = if creates { (None, pod) } else { (pod, None) };
+        let request = Some(request("pods"));
+        Occurrence::Write(Write { revision: 1, request, kind: "Pod", resource: "pods", old, new })
+    }
+
+    fn is_excused(namespace: &str, occurrences: &[Occurrence]) -> bool {
+        let (mut calm, mut world) = (Calm::default(), World::new(Setup::default()));
+        for occurrence in occurrences {
+            world.apply(START, occurrence);
+            calm.observe(occurrence, &world);
+        }
+        calm.retries_end(namespace) == START + EXPECTATION_TIMEOUT
+    }
+
+    #[test]
+    fn a_creator_may_wait_only_for_an_object_that_its_cache_never_showed() {
+        let during = |fault| [Occurrence::FaultBegan(fault), pod_write(true), pod_write(false)];
+        let gap = stale(MANAGER, "pods", Recovery::Relist);
+        assert!(is_excused("d", &during(gap.clone())));
+        assert!(!is_excused("other", &during(gap.clone())));
+        assert!(!is_excused("d", &during(stale(MANAGER, "pods", Recovery::CatchUp))));
+        assert!(!is_excused("d", &during(stale(MANAGER, "jobs", Recovery::Relist))));
+        assert!(!is_excused("d", &during(stale(Component::Kubelet(0), "pods", Recovery::Relist))));
+        let began = || Occurrence::FaultBegan(gap.clone());
+        assert!(!is_excused("d", &[began(), pod_write(true)]));
+        assert!(!is_excused("d", &[pod_write(true), began(), pod_write(false)]));
+    }
+}

@@ -85,6 +85,7 @@ mod tests {
 
     use super::*;
     use crate::checks::liveness::tests::{Bench, creation, object, owned};
+    use crate::script::Fault;
 
     fn broken_rule(kind: &str, pause_millis: fn(u32) -> u64) -> Option<String> {
         let mut bench = Bench::<Creations>::with([object(kind, "w", &json!({}))]);
@@ -97,5 +98,21 @@ mod tests {
         assert_eq!(broken_rule("DaemonSet", |_| 10).as_deref(), Some("daemonset-pod-flood"));
         assert_eq!(broken_rule("StatefulSet", |_| 2000).as_deref(), Some("statefulset-pod-flood"));
         assert_eq!(broken_rule("ReplicaSet", |turn| 5 << turn.min(16)), None);
+    }
+
+    #[test]
+    fn an_owner_is_judged_by_its_largest_size_since_the_last_disturbance() {
+        let set = |replicas: u32| object("ReplicaSet", "w", &json!({"spec": {"replicas": replicas}}));
+        let pod = creation("Pod", owned("Pod", "p", "w", &json!({})));
+        let mut bench = Bench::<Creations>::with([set(5)]);
+        let accepted = |bench: &mut Bench<Creations>, most| {
+            (0..most).take_while(|_| bench.after(0, &pod).is_ok()).count()
+        };
+        assert_eq!(accepted(&mut bench, 50), 50);
+        bench.world.objects.insert(set(1));
+        // Five replicas may spend 80, and one 24.
+        assert_eq!(accepted(&mut bench, 100), 30);
+        assert!(bench.after(0, &Occurrence::FaultEnded(Fault::Snapshot)).is_ok());
+        assert_eq!(accepted(&mut bench, 100), 24);
     }
 }
