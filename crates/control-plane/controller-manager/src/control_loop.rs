@@ -38,6 +38,9 @@ type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
 /// A loop that runs until shutdown.
 pub(crate) type Running = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// The UID of the owner for which each key awaits creations, since an owner's name can be used again.
+type Creators = Mutex<HashMap<ObjectKey, String>>;
+
 /// A control loop under construction.
 pub(crate) struct ControlLoop {
     name: &'static str,
@@ -45,6 +48,7 @@ pub(crate) struct ControlLoop {
     component: &'static str,
     pub(crate) queue: WorkQueue<ObjectKey>,
     expectations: Arc<Expectations<ObjectKey>>,
+    creators: Arc<Creators>,
     owned: HashSet<Resource>,
     synced: Vec<Wait>,
     /// Informers refer to these weakly, because they outlive a loop that loses the leader election.
@@ -70,6 +74,7 @@ impl ControlLoop {
             component: account,
             queue: WorkQueue::new(queue),
             expectations: Arc::default(),
+            creators: Arc::default(),
             owned: HashSet::new(),
             synced: Vec::new(),
             handlers: Vec::new(),
@@ -200,10 +205,10 @@ impl ControlLoop {
         K: Object,
     {
         self.owned.insert(Resource::of::<K>());
-        let expectations = self.expectations.clone();
+        let (expectations, creators) = (self.expectations.clone(), self.creators.clone());
         self.on(informer, move |queue, change| {
             let object = change.object();
-            observe::<O, K>(&expectations, change);
+            observe::<O, K>(&expectations, &creators, change);
             if let Change::Updated { old, new } = change {
                 let (was, is) = (owner_key::<O, K>(old), owner_key::<O, K>(new));
                 if was != is
@@ -258,6 +263,7 @@ impl ControlLoop {
             queue: self.queue,
             shares: self.shares,
             expectations: self.expectations,
+            creators: self.creators,
             owned: self.owned,
             on_write: self.on_write,
             own_writes: self.own_writes,
@@ -297,7 +303,11 @@ pub(crate) fn owner_key<O: Object, K: Object>(object: &K) -> Option<ObjectKey> {
 
 /// Counts a change towards the expectations of the owner of kind `O`. After a relist, an update may stand for a
 /// deletion and the creation of another object with the same name.
-fn observe<O: Object, K: Object>(expectations: &Expectations<ObjectKey>, change: &Change<K>) {
+fn observe<O: Object, K: Object>(
+    expectations: &Expectations<ObjectKey>,
+    creators: &Creators,
+    change: &Change<K>,
+) {
     let object = change.object();
     let replaced = match change {
         Change::Updated { old, new } if old.uid() != new.uid() => Some(old),
@@ -310,7 +320,12 @@ fn observe<O: Object, K: Object>(expectations: &Expectations<ObjectKey>, change:
     }
     let Some(key) = owner_key::<O, K>(object) else { return };
     if replaced.is_some() || matches!(change, Change::Added(_)) {
-        expectations.creation_observed(&key);
+        // Held until the creation is counted, so that no pass expects something for another owner in between.
+        let creators = creators.lock();
+        let owner = object.controller().map(|owner| owner.uid());
+        if creators.get(&key).is_none_or(|uid| owner == Some(uid.as_str())) {
+            expectations.creation_observed(&key);
+        }
     }
     if object.deleting() || matches!(change, Change::Deleted(_)) {
         expectations.deletion_observed(&key, object.uid());
@@ -332,6 +347,7 @@ struct Worker {
     queue: WorkQueue<ObjectKey>,
     shares: Option<WorkerShares>,
     expectations: Arc<Expectations<ObjectKey>>,
+    creators: Arc<Creators>,
     owned: HashSet<Resource>,
     on_write: Option<OnWrite>,
     own_writes: OwnWrites,
@@ -397,6 +413,7 @@ impl Worker {
         let settled = self.own_writes.seen(key) && self.expectations.satisfied(key);
         if settled {
             self.unsettled.lock().remove(key);
+            self.creators.lock().remove(key);
         }
         settled
     }
@@ -443,7 +460,14 @@ impl Observer for Ledger<'_> {
         let (mut creations, mut deletions) = (0, Vec::new());
         for action in plan.actions().filter(|a| self.worker.owned.contains(&a.write.target().resource)) {
             match &action.write {
-                Write::Create { .. } => creations += 1,
+                Write::Create { body, .. } => {
+                    if creations == 0
+                        && let Some(owner) = body.value().metadata().controller()
+                    {
+                        self.worker.creators.lock().insert(self.key.clone(), owner.uid().to_owned());
+                    }
+                    creations += 1;
+                }
                 Write::Delete { uid: Some(uid), .. } => deletions.push(uid.clone()),
                 _ => {}
             }
@@ -479,6 +503,7 @@ mod tests {
     use isopod_api::json;
     use isopod_api::view::View as _;
     use isopod_api::view::apps::{Deployment, ReplicaSet};
+    use isopod_controller_manager_core::plan::{Action, Step};
 
     use super::*;
 
@@ -491,6 +516,7 @@ mod tests {
             queue: WorkQueue::new("test"),
             shares: None,
             expectations: Arc::default(),
+            creators: Arc::default(),
             owned: HashSet::new(),
             on_write: None,
             own_writes: OwnWrites::default(),
@@ -542,9 +568,29 @@ mod tests {
         let (expectations, key) = (Expectations::new(), ObjectKey::new("d", "a"));
         expectations.expect(key.clone(), 1, ["first".to_owned()]);
         for (uid, is_met) in [("first", false), ("second", true)] {
-            observe::<Deployment, _>(&expectations, &Change::Updated { old: set("first"), new: set(uid) });
+            let change = Change::Updated { old: set("first"), new: set(uid) };
+            observe::<Deployment, _>(&expectations, &Creators::default(), &change);
             assert_eq!(expectations.satisfied(&key), is_met);
         }
+    }
+
+    #[tokio::test]
+    async fn a_dependent_of_an_earlier_owner_of_the_name_meets_no_expectation() {
+        let set = |uid: &str| {
+            let owner = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a", "uid": uid, "controller": true});
+            ReplicaSet::from_json(json!({"metadata": {"namespace": "d", "ownerReferences": [owner]}}))
+        };
+        let owned = HashSet::from([Resource::of::<ReplicaSet>()]);
+        let worker = Worker { owned, ..worker(Work::Pure(Box::new(|_, _| Plan::nothing()))) };
+        let key = ObjectKey::new("d", "a");
+        let plan = Plan { steps: vec![Step::One(Action::create(&set("new")))], ..Plan::nothing() };
+        Ledger { worker: &worker, key: &key }.starting(&plan);
+        for (uid, is_met) in [("old", false), ("new", true)] {
+            let change = Change::Added(Arc::new(set(uid)));
+            observe::<Deployment, _>(&worker.expectations, &worker.creators, &change);
+            assert_eq!(worker.is_settled(&key), is_met);
+        }
+        assert!(worker.creators.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
