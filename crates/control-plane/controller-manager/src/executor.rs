@@ -129,9 +129,13 @@ impl Executor {
                 let (mut rest, mut size) = (actions.as_slice(), 1);
                 while !rest.is_empty() {
                     let (now, later) = rest.split_at(size.min(rest.len()));
-                    if !self.batch(now, outcome, observer).await {
+                    let good = self.batch(now, outcome, observer).await;
+                    // Even if that is tolerated, a terminating namespace would refuse the rest too.
+                    let is_closed =
+                        matches!(outcome.results.last(), Some(Err(error)) if error.namespace_terminating);
+                    if !good || is_closed {
                         later.iter().for_each(|action| observer.write_failed(&action.write));
-                        return false;
+                        return good;
                     }
                     rest = later;
                     size *= 2;
