@@ -65,7 +65,7 @@ fn execute(command: Command) -> Result<bool> {
     }
     match command {
         Command::Search(search) => search.run(),
-        Command::Run { source, options } => run(&load(&source)?, &options),
+        Command::Run { source, options } => run(&source, &options),
         Command::Script { seed } => {
             print(generate::script(seed).to_string().trim_end());
             Ok(true)
@@ -85,11 +85,12 @@ fn load(source: &str) -> Result<Script> {
     if let Ok(seed) = source.parse() {
         return Ok(generate::script(seed));
     }
-    let text = std::fs::read_to_string(source).with_context(|| format!("failed to read {source}"))?;
-    text.parse().with_context(|| format!("{source} is not a script"))
+    let bytes = std::fs::read(source).with_context(|| format!("failed to read {source}"))?;
+    Script::read(&bytes).with_context(|| format!("{source} is not a script"))
 }
 
-fn run(script: &Script, options: &Options) -> Result<bool> {
+fn run(source: &str, options: &Options) -> Result<bool> {
+    let script = &load(source)?;
     let outcome = child::run(script, options)?.context("interrupted")?;
     let Statistics { simulated, writes, pods, accepted, refused, .. } = &outcome.statistics;
     print(format_args!(
@@ -102,5 +103,12 @@ fn run(script: &Script, options: &Options) -> Result<bool> {
     print(format_args!("digest {:016x}", outcome.digest));
     let failure = Failure::of(script, &outcome);
     print(failure.as_ref().map_or("passed".to_owned(), |failure| format!("FAILED {}", failure.headline())));
+    // A seed acts blindly, so its refusals are routine.
+    if source.parse::<u64>().is_err() {
+        let reported = failure.as_ref().map(|failure| &failure.violation.detail);
+        for refusal in outcome.refused_steps.iter().filter(|refusal| Some(*refusal) != reported) {
+            print(format_args!("refused: {refusal}"));
+        }
+    }
     Ok(failure.is_none())
 }

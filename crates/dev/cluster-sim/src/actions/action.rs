@@ -118,6 +118,23 @@ impl Action {
         Self::Delete { target, policy, grace_period: None, all: false }
     }
 
+    /// The kind of the manifest or of the target. A manifest without one has the empty kind.
+    pub(crate) fn kind(&self) -> Option<&str> {
+        match self {
+            Self::Create(manifest) => Some(manifest["kind"].as_str().unwrap_or_default()),
+            Self::Patch { target, .. }
+            | Self::Delete { target, .. }
+            | Self::Evict(target)
+            | Self::RollBack { target, .. }
+            | Self::Restart(target) => Some(&target.kind),
+            Self::Cordon(_)
+            | Self::Drain(_)
+            | Self::Uncordon(_)
+            | Self::Taint { .. }
+            | Self::Untaint { .. } => None,
+        }
+    }
+
     /// Extends a patch or a deletion to all objects that match its target.
     pub fn for_all(mut self) -> Self {
         if let Self::Patch { all, .. } | Self::Delete { all, .. } = &mut self {

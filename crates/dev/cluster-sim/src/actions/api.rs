@@ -62,9 +62,11 @@ impl Call {
     }
 
     pub(super) async fn send(&self, client: &kube::Client) -> kube::Result<()> {
+        // As with kubectl, a misspelt field is an error.
+        let query = if self.method == Method::DELETE { "" } else { "?fieldValidation=Strict" };
         let request = http::Request::builder()
             .method(self.method.clone())
-            .uri(&self.path)
+            .uri(format!("{}{query}", self.path))
             .header(http::header::CONTENT_TYPE, self.media_type)
             .body(self.body.to_string().into_bytes())
             .map_err(kube::Error::HttpError)?;
@@ -111,7 +113,43 @@ fn path(object: &isopod_api::Value) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use isopod_api::codec::{self, FieldValidation};
+    use isopod_api::release::{Release, Selection};
+
     use super::*;
+    use crate::actions::Action;
+    use crate::generate;
+    use crate::script::Step;
+    use crate::script::flow::to_value;
+
+    /// A seed ignores refusals, so a misspelt field would silently cost it the whole action.
+    #[test]
+    fn seeds_send_only_fields_of_their_release() {
+        let (mut releases, mut errors) = (BTreeMap::new(), BTreeSet::new());
+        for script in (0..1000).map(generate::script) {
+            let minor = script.setup.minor;
+            let load = || facts::Facts::load(&Selection::of(Release::from_minor(minor)));
+            let release = releases.entry(minor).or_insert_with(load);
+            for step in &script.steps {
+                let Step::Do(action @ (Action::Create(body) | Action::Patch { with: body, .. })) = step
+                else {
+                    continue;
+                };
+                let kind = resource(action.kind().unwrap()).unwrap();
+                let schema = &release.kind(&kind.group, &kind.version, &kind.kind).unwrap().schema;
+                let found = match codec::normalize(to_value(body), schema, FieldValidation::Warn) {
+                    Ok(decoded) => decoded.warnings,
+                    Err(error) => vec![error.to_string()],
+                };
+                // The directives of a strategic patch start with `$`.
+                let found = found.iter().filter(|error| !error.contains('$'));
+                errors.extend(found.map(|error| format!("1.{minor} {}: {error}", kind.kind)));
+            }
+        }
+        assert!(errors.is_empty(), "{errors:#?}");
+    }
 
     #[test]
     fn manifests_go_to_the_collection_of_their_kind() {

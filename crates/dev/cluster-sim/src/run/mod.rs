@@ -1,7 +1,8 @@
 //! Plays a script: starts the cluster, takes the steps, ends all faults, and waits until the cluster has settled.
 //!
 //! Besides the rules of the checks, a run breaks `panic@FILE:LINE` if any task panics, `start` or `heal` if the cluster
-//! does not get that far, and `expect-*` if an expectation of the script is false.
+//! does not get that far, `expect-*` if an expectation of the script is false, and `refused` if a `do` step of a script
+//! with expectations is refused.
 
 mod diff;
 pub mod options;
@@ -98,6 +99,7 @@ impl Player<'_> {
         let process = cluster.network().process(Component::User);
         let administrator = UserInfo::authenticated("admin", &[GROUP_MASTERS]);
         let user = User::new(process.client(administrator), self.observer.clone());
+        let has_expectations = script.steps.iter().any(|step| matches!(step, Step::Expect(_)));
         for (step, number) in script.steps.iter().zip(1..) {
             self.stop_if_failed().await;
             self.observer.outcome().steps = Some(number);
@@ -105,7 +107,14 @@ impl Player<'_> {
             match step {
                 Step::Wait(span) => sleep(span.0).await,
                 Step::WaitFor(writes) => self.wait_for(writes.clone()).await,
-                Step::Do(action) => self.act(&user, action).await,
+                Step::Do(action) | Step::Try(action) => {
+                    let Err(error) = self.act(&user, action).await else { continue };
+                    let detail = format!("step {number}: {error}");
+                    self.observer.outcome().refused_steps.push(detail.clone());
+                    if has_expectations && matches!(step, Step::Do(_)) {
+                        self.observer.fail(Violation { rule: "refused".to_owned(), detail });
+                    }
+                }
                 Step::Fault(fault) => cluster.inject(fault),
                 Step::Expect(expectation) => {
                     if let Err(Violation { rule, detail }) = self.expect(expectation).await {
@@ -156,7 +165,7 @@ impl Player<'_> {
         let _ = timeout(Writes::WAIT_MAX.0, written).await;
     }
 
-    async fn act(&self, user: &User, action: &Action) {
+    async fn act(&self, user: &User, action: &Action) -> Result<(), String> {
         let result =
             timeout(ACTION_MAX, user.act(action)).await.unwrap_or_else(|_| Err("no response".into()));
         if let Err(error) = &result {
@@ -166,6 +175,7 @@ impl Player<'_> {
         let variant = action.as_object().and_then(|fields| fields.keys().next()).map(|name| &**name);
         let kind = variant.or(action.as_str()).unwrap_or_default();
         self.observer.outcome().statistics.count_action(kind, &result);
+        result
     }
 
     async fn expect(&self, expectation: &Expectation) -> Verdict {

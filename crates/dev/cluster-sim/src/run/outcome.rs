@@ -17,6 +17,8 @@ pub struct Outcome {
     pub violation: Option<Violation>,
     /// How many steps began. Unknown if the process died.
     pub steps: Option<usize>,
+    /// Each refused action, as the number of its step and the error.
+    pub refused_steps: Vec<String>,
     /// A hash of every write with its time.
     pub digest: u64,
     /// How much happened.

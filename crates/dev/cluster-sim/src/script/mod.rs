@@ -41,12 +41,26 @@ pub enum Step {
     Wait(Span),
     /// Waits for writes of the components, so that the next step falls between two of them.
     WaitFor(Writes),
-    /// A user's action.
+    /// A user's action. In a script with an expectation, its refusal fails the run.
     Do(Action),
+    /// A user's action that may be refused.
+    Try(Action),
     /// A fault.
     Fault(Fault),
     /// Waits for a state, and fails without it. Only hand-written scripts have this step.
     Expect(Expectation),
+}
+
+impl Step {
+    /// The kind of object that the step names, if any.
+    fn kind(&self) -> Option<&str> {
+        match self {
+            Self::Do(action) | Self::Try(action) => action.kind(),
+            Self::Fault(Fault::KillContainers { pod, .. } | Fault::FailProbes { pod, .. }) => Some(&pod.kind),
+            Self::Expect(expectation) => Some(&expectation.of.kind),
+            Self::Wait(_) | Self::WaitFor(_) | Self::Fault(_) => None,
+        }
+    }
 }
 
 /// The writes that [`Step::WaitFor`] waits for, at most for [`Writes::WAIT_MAX`].

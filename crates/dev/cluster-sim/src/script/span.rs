@@ -4,10 +4,11 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// A duration in a script.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
+#[serde(try_from = "Value", into = "String")]
 pub struct Span(pub Duration);
 
 impl Span {
@@ -37,10 +38,11 @@ impl From<Span> for String {
     }
 }
 
-impl TryFrom<String> for Span {
-    type Error = isopod_api::duration::ParseError;
+impl TryFrom<Value> for Span {
+    type Error = String;
 
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        isopod_api::duration::parse(&text).map(Self)
+    fn try_from(value: Value) -> Result<Self, Self::Error> {
+        let duration = value.as_str().and_then(|text| isopod_api::duration::parse(text).ok());
+        duration.map(Self).ok_or_else(|| format!("{value} is not a duration such as 250ms, 90s or 5m"))
     }
 }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use isopod_api::duration;
 
 use super::child;
-use super::shorten::{Trial, shorten};
+use super::shorten::{Scope, Trial, shorten};
 use crate::checks::Violation;
 use crate::run::options::Options;
 use crate::run::outcome::Outcome;
@@ -51,7 +51,7 @@ impl Failure {
     /// If a run cannot be started.
     pub fn shortened(&self, options: &Options, budget: Budget) -> Result<Self> {
         let (began, mut runs, mut best) = (Instant::now(), 0, Ok(self.clone()));
-        shorten(self.script.clone(), self.begun, |script| {
+        shorten(self.script.clone(), self.begun, Scope::of(&self.violation.rule), |script| {
             runs += 1;
             let is_spent = runs > budget.shorten_runs || began.elapsed() > budget.shorten_for;
             if is_spent || self.violation.rule == NONDETERMINISM {

@@ -25,10 +25,31 @@ pub(super) enum Trial {
     Stop,
 }
 
+/// What shortening may change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// It only removes whole steps.
+    Steps,
+    /// It also simplifies the setup and the fields of steps.
+    Fields,
+}
+
+impl Scope {
+    /// With other fields, a correct cluster would miss an expectation or refuse an action too.
+    pub(super) fn of(rule: &str) -> Self {
+        if rule.starts_with("expect-") || rule == "refused" { Self::Steps } else { Self::Fields }
+    }
+}
+
 /// The shortest failing script that was found. `script` failed when `begun` steps had begun.
-pub(super) fn shorten(script: Script, begun: usize, run: impl FnMut(&Script) -> Trial) -> Script {
+pub(super) fn shorten(
+    script: Script,
+    begun: usize,
+    scope: Scope,
+    run: impl FnMut(&Script) -> Trial,
+) -> Script {
     let mut shortener = Shortener { tried: BTreeSet::from([script.to_string()]), best: script, run };
-    let _: Result<(), Stopped> = shortener.shorten(begun);
+    let _: Result<(), Stopped> = shortener.shorten(begun, scope);
     shortener.best
 }
 
@@ -41,16 +62,18 @@ struct Shortener<R> {
 }
 
 impl<R: FnMut(&Script) -> Trial> Shortener<R> {
-    fn shorten(&mut self, begun: usize) -> Result<(), Stopped> {
+    fn shorten(&mut self, begun: usize, scope: Scope) -> Result<(), Stopped> {
         self.attempt(|script| script.steps.truncate(begun))?;
         self.attempt(|script| script.steps.retain(|step| !matches!(step, Step::Fault(_))))?;
         loop {
             let before = self.best.clone();
             self.remove_steps()?;
-            self.simplify_setup()?;
-            self.join_waits()?;
-            for index in (0..self.best.steps.len()).rev() {
-                self.simplify_step(index)?;
+            if scope == Scope::Fields {
+                self.simplify_setup()?;
+                self.join_waits()?;
+                for index in (0..self.best.steps.len()).rev() {
+                    self.simplify_step(index)?;
+                }
             }
             if self.best == before {
                 return Ok(());
@@ -221,7 +244,7 @@ mod tests {
     #[test]
     fn only_what_the_failure_needs_is_left_after_few_runs() {
         let mut runs = 0;
-        let short = shorten(long_script(), 63, |script| {
+        let short = shorten(long_script(), 63, Scope::Fields, |script| {
             runs += 1;
             bug(script)
         });
@@ -232,10 +255,19 @@ mod tests {
     }
 
     #[test]
+    fn a_failed_expectation_loses_only_whole_steps() {
+        let long = long_script();
+        let short = shorten(long.clone(), 63, Scope::of("expect-fields"), bug);
+        assert_eq!(short.setup, long.setup);
+        assert_eq!(short.steps.len(), 3);
+        assert!(short.steps.iter().all(|step| long.steps.contains(step)), "{short}");
+    }
+
+    #[test]
     fn with_any_budget_the_result_was_seen_to_fail() {
         for budget in 0..40 {
             let (mut runs, mut last_failed) = (0, long_script());
-            let short = shorten(long_script(), 63, |script| {
+            let short = shorten(long_script(), 63, Scope::Fields, |script| {
                 runs += 1;
                 let trial = if runs > budget { Trial::Stop } else { bug(script) };
                 if matches!(trial, Trial::Fails(_)) {

@@ -65,3 +65,22 @@ fn a_false_expectation_fails_and_is_shortened() {
     assert!(code == Some(1) && output.starts_with("# expect-fields: step 1: Node n0 has"), "{output}");
     assert!(matches!(output.parse::<Script>().unwrap().steps[..], [Step::Expect(_)]), "{output}");
 }
+
+#[test]
+fn a_refusal_fails_a_script_with_an_expectation_unless_it_is_tried() {
+    let run = |verb: &str, rest: &str| {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let action = "{create: {kind: ConfigMap, metadata: {name: a}, dtaa: {}}}";
+        fs::write(&file, format!("setup: {{nodes: 1}}\nsteps:\n- {verb}: {action}\n{rest}")).unwrap();
+        simulate(&["run", file.path().to_str().unwrap()])
+    };
+    let expectation = "- expect: {of: {kind: ConfigMap, name: a}, count: 0}";
+    for (verb, rest, expected, result) in [
+        ("do", expectation, 1, "FAILED refused: step 1: 400"),
+        ("try", expectation, 0, "passed\nrefused: step 1: 400"),
+        ("do", "", 0, "passed\nrefused: step 1: 400"),
+    ] {
+        let (code, output) = run(verb, rest);
+        assert!(code == Some(expected) && output.contains(result) && output.contains("dtaa"), "{output}");
+    }
+}
