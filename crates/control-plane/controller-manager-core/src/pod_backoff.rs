@@ -61,13 +61,13 @@ impl Slot {
 }
 
 /// The UIDs of the failed pods that must be neither deleted nor replaced yet, by slot.
-pub type Held = BTreeMap<String, BTreeSet<String>>;
+pub type HeldPods = BTreeMap<String, BTreeSet<String>>;
 
 /// What the back-off contributes to a pass.
 #[derive(Debug, Default)]
 pub struct Decision {
     /// For the controller's view.
-    pub held: Held,
+    pub held: HeldPods,
     event: Option<Event>,
     next_round: Option<Duration>,
 }

@@ -20,7 +20,7 @@ use crate::claim::claim;
 use crate::labels;
 use crate::meta::Meta;
 use crate::plan::{Action, Object, Plan, Step};
-use crate::pod_backoff::{Held, is_rejected};
+use crate::pod_backoff::{HeldPods, is_rejected};
 use crate::pods;
 
 /// The most pods created or deleted in one pass, so that one owner cannot occupy a worker for long.
@@ -102,7 +102,7 @@ pub struct View {
     /// The cache has caught up with this owner's earlier writes.
     pub settled: bool,
     /// Failed pods whose replacement waits for its back-off.
-    pub held: Held,
+    pub held: HeldPods,
 }
 
 /// All pods share one back-off.
@@ -182,7 +182,7 @@ fn manage<O: Replicated>(
 }
 
 /// Deletes the oldest rejected pods, which would otherwise pile up to the garbage collector's threshold.
-fn prune<O: Replicated>(owner: &O, mut ended: Vec<Arc<Pod>>, held: &Held) -> Option<Step> {
+fn prune<O: Replicated>(owner: &O, mut ended: Vec<Arc<Pod>>, held: &HeldPods) -> Option<Step> {
     ended.retain(|pod| {
         let is_held = held.values().any(|uids| uids.contains(pod.uid()));
         let is_own = pod.controlled_by(owner.uid()) && owner.selects(pod.labels());
@@ -381,7 +381,7 @@ mod tests {
             Arc::new(pod.with(Pod::STATUS, json!({"phase": "Failed"})))
         };
         let writes = |replicas| {
-            let held = Held::from([(String::new(), ["p12".to_owned()].into())]);
+            let held = HeldPods::from([(String::new(), ["p12".to_owned()].into())]);
             let view =
                 View { pods: (1..=12).map(rejected).collect(), held, settled: true, ..View::default() };
             let plan = reconcile(&set(replicas), view, Timestamp::UNIX_EPOCH);

@@ -26,7 +26,7 @@ use crate::labels;
 use crate::meta::{Meta, reference};
 use crate::node_summary::NodeSummary;
 use crate::plan::{Action, Event, Plan, Step};
-use crate::pod_backoff::Held;
+use crate::pod_backoff::HeldPods;
 use crate::pods;
 use pod::{target_node, tolerations};
 
@@ -45,7 +45,7 @@ pub struct View {
     /// The cache has caught up with this set's earlier creations and deletions.
     pub settled: bool,
     /// Failed pods whose replacement waits for its back-off.
-    pub held: Held,
+    pub held: HeldPods,
 }
 
 /// Each node has its own back-off.
@@ -185,7 +185,7 @@ impl Pass<'_> {
     }
 
     /// Nodes that need a pod and pods that must go.
-    fn manage(&self, held: &Held, plan: &mut Plan) -> (Vec<String>, Vec<Arc<Pod>>) {
+    fn manage(&self, held: &HeldPods, plan: &mut Plan) -> (Vec<String>, Vec<Arc<Pod>>) {
         let (mut create, mut delete) = (Vec::new(), Vec::new());
         for node in &self.nodes {
             let (should_run, may_stay) = self.wants(node);
@@ -215,7 +215,7 @@ impl Pass<'_> {
         node: &NodeSummary,
         should_run: bool,
         present: &[Arc<Pod>],
-        held: &Held,
+        held: &HeldPods,
         plan: &mut Plan,
         create: &mut Vec<String>,
         delete: &mut Vec<Arc<Pod>>,

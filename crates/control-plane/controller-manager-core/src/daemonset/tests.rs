@@ -57,7 +57,7 @@ impl World {
                 pods: self.pods.clone(),
                 revisions: self.revisions.clone(),
                 settled: true,
-                held: Held::new(),
+                held: HeldPods::new(),
             };
             let now = "2026-01-01T01:00:00Z".parse().unwrap();
             let plan = reconcile(&Arc::new(self.set.clone()), view, now);

@@ -31,7 +31,7 @@ use crate::history::{self, REVISION_HASH};
 use crate::labels;
 use crate::meta::{Meta, reference};
 use crate::plan::{Action, ApiError, Event, Plan, Step, Tail};
-use crate::pod_backoff::Held;
+use crate::pod_backoff::HeldPods;
 use crate::pods;
 use pod::revision_of;
 use revisions::Revision;
@@ -53,7 +53,7 @@ pub struct View {
     /// `MaxUnavailableStatefulSet`).
     pub max_unavailable: bool,
     /// Failed pods whose replacement waits for its back-off.
-    pub held: Held,
+    pub held: HeldPods,
 }
 
 /// Each ordinal has its own back-off.

@@ -6,7 +6,7 @@ use isopod_api::view::core::{Pod, PodPhase};
 use super::{Pass, pod};
 use crate::meta::Meta;
 use crate::plan::{Action, Event, Plan, Step, Tail, Tolerate};
-use crate::pod_backoff::Held;
+use crate::pod_backoff::HeldPods;
 use crate::pods;
 
 /// The most replicas in one batch.
@@ -37,7 +37,7 @@ impl Batch {
 
 impl Pass<'_> {
     /// Scales the set. Returns whether the pass may go on to update pods.
-    pub(super) fn scale(&self, held: &Held, plan: &mut Plan) -> bool {
+    pub(super) fn scale(&self, held: &HeldPods, plan: &mut Plan) -> bool {
         // Unlike upstream, this comes first: no unready pod and no refused write may leave a claim to be deleted
         // against the policy.
         let releases = self.release_claims();
@@ -73,7 +73,7 @@ impl Pass<'_> {
     }
 
     /// Reconciles one replica. Returns whether the `OrderedReady` policy must wait for it.
-    fn reconcile_replica(&self, place: usize, held: &Held, batch: &mut Batch) -> bool {
+    fn reconcile_replica(&self, place: usize, held: &HeldPods, batch: &mut Batch) -> bool {
         let ordinal = self.start() + i64::try_from(place).unwrap_or(i64::MAX);
         let is_held = || held.contains_key(&format!("{}-{ordinal}", self.set.name()));
         let Some(pod) = &self.replicas[place] else {

@@ -287,7 +287,7 @@ fn an_ordinal_in_back_off_is_neither_deleted_nor_created() {
     failed.status_mut().set(PodStatus::PHASE, PodPhase::Failed);
     for pods in [vec![Arc::new(failed)], vec![]] {
         for (name, is_written) in [("db-0", false), ("db-1", true)] {
-            let held = Held::from([(name.to_owned(), BTreeSet::new())]);
+            let held = HeldPods::from([(name.to_owned(), BTreeSet::new())]);
             let (pods, revisions) = (pods.clone(), w.revisions.clone());
             let view = View { pods, revisions, held, settled: true, ..View::default() };
             let plan = reconcile(&Arc::new(w.set.clone()), view, Timestamp::UNIX_EPOCH);

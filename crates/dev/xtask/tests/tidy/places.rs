@@ -41,6 +41,7 @@ fn the_contributing_table_of_locations_matches_the_sources() {
         // Upstream's flags are named after upstream's controllers.
         in_product
             && !path.starts_with(root().join("crates/dev/testkit"))
+            && !path.starts_with(root().join("crates/dev/cluster-sim"))
             && !path.parent().is_some_and(|folder| folder.ends_with("components/upstream"))
     });
     let sources: Vec<(PathBuf, String)> = sources

@@ -25,7 +25,7 @@ impl World {
 
     fn plan(&self, settled: bool) -> Plan {
         let (nodes, pods, revisions) = (self.nodes.clone(), self.pods.clone(), self.revisions.clone());
-        let view = View { nodes, pods, revisions, settled, held: Held::new() };
+        let view = View { nodes, pods, revisions, settled, held: HeldPods::new() };
         reconcile(&Arc::new(self.set.clone()), view, "2026-01-01T01:00:00Z".parse().unwrap())
     }
 
@@ -74,7 +74,7 @@ fn a_node_in_back_off_keeps_its_finished_pod_and_gets_no_other() {
             Some(phase) => w.set_phase(0, phase),
             None => drop(w.pods.remove(0)),
         }
-        let held = Held::from([("n1".to_owned(), BTreeSet::new())]);
+        let held = HeldPods::from([("n1".to_owned(), BTreeSet::new())]);
         let view = View { nodes: w.nodes, pods: w.pods, revisions: w.revisions, settled: true, held };
         let plan = crate::plan::describe(&reconcile(&Arc::new(w.set), view, Timestamp::UNIX_EPOCH));
         assert!(!plan.contains(" pods/"), "{plan}");

@@ -9,8 +9,8 @@ use isopod_rules::cron::Schedule;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::Rules;
 use super::job_terms::{condition, end};
+use super::rules::Rules;
 use super::sight::{Objection, Sight, demand};
 use super::terms::after;
 use crate::checks::Verdict;

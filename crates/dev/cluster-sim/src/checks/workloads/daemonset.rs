@@ -8,8 +8,8 @@ use isopod_rules::node_affinity::NodeAffinity;
 use isopod_rules::pod::is_terminal;
 use isopod_rules::taints::is_tolerated;
 
-use super::Rules;
-use super::sight::{AllSeen, Objection, Sight, demand};
+use super::rules::Rules;
+use super::sight::{AllVersions, Objection, Sight, demand};
 use super::terms::{is_active, is_instance, is_same, node_of, owns, revision_of, rounded_up, serves};
 use crate::checks::Verdict;
 use crate::world::{World, Write};
@@ -63,8 +63,8 @@ struct Step<'s, 'w> {
     set: &'w DaemonSet,
     pod: &'w Pod,
     node: &'w str,
-    pods: &'s AllSeen<'w, Pod>,
-    nodes: &'s AllSeen<'w, Node>,
+    pods: &'s AllVersions<'w, Pod>,
+    nodes: &'s AllVersions<'w, Node>,
 }
 
 impl Step<'_, '_> {

@@ -9,8 +9,8 @@ use isopod_api::view::apps::{Deployment, DeploymentStrategyType, ReplicaSet};
 use isopod_api::view::core::{Pod, PodTemplateSpec};
 use isopod_rules::pod::is_terminal;
 
-use super::Rules;
-use super::sight::{AllSeen, Objection, Seen, Sight, demand, insist};
+use super::rules::Rules;
+use super::sight::{AllVersions, Objection, Sight, Versions, demand, insist};
 use super::terms::{is_active, is_same, owns, rounded_down, rounded_up, serves};
 use crate::checks::Verdict;
 use crate::world::{World, Write};
@@ -56,13 +56,13 @@ struct Change<'w> {
     sight: Sight<'w>,
     /// Its state after the write.
     set: &'w ReplicaSet,
-    sets: AllSeen<'w, ReplicaSet>,
-    pods: AllSeen<'w, Pod>,
+    sets: AllVersions<'w, ReplicaSet>,
+    pods: AllVersions<'w, Pod>,
 }
 
 impl<'w> Change<'w> {
     /// The other ReplicaSets that the Deployment certainly has.
-    fn siblings(&self, owner: &Deployment) -> Vec<&Seen<'w, ReplicaSet>> {
+    fn siblings(&self, owner: &Deployment) -> Vec<&Versions<'w, ReplicaSet>> {
         self.sets
             .iter()
             .filter(|seen| seen.always(|set| owns(owner, set) && !is_same(set, self.set)))
@@ -155,7 +155,7 @@ impl<'w> Change<'w> {
         if self.pods.fewest(|pod| owns(self.set, pod) && serves(pod, longest, self.sight.horizon())) <= own {
             return Ok(());
         }
-        let kept = |seen: &Seen<'w, ReplicaSet>| {
+        let kept = |seen: &Versions<'w, ReplicaSet>| {
             let set = seen.versions().filter(|set| owns(owner, *set)).max_by_key(|set| size(set))?;
             let shortest = min_ready(set).into_iter().min().unwrap_or(0);
             let available = self.pods.most(|pod| owns(set, pod) && serves(pod, shortest, self.sight.now()));

@@ -12,7 +12,7 @@ use isopod_api::view::core::{Pod, PodPhase};
 use isopod_api::view::policy::PodDisruptionBudget;
 use isopod_rules::pod::{is_ready, phase};
 
-use super::Rules;
+use super::rules::Rules;
 use super::sight::{Sight, insist, is_recently_restored};
 use super::terms::{is_same, rounded_up, selects};
 use crate::checks::Verdict;

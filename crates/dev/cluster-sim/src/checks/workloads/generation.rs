@@ -2,7 +2,7 @@
 
 use isopod_api::Value;
 
-use super::Rules;
+use super::rules::Rules;
 use super::sight::insist;
 use crate::checks::Verdict;
 use crate::world::{World, Write};

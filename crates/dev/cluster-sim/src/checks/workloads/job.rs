@@ -6,12 +6,12 @@ use isopod_api::view::core::Pod;
 use isopod_rules::pod::is_terminal;
 use jiff::Timestamp;
 
-use super::Rules;
 use super::job_terms::{
     CONTROLLER, completed_indexes, condition, end, failed, failed_indexes, failure, failure_action,
     has_succeeded, index_of, indexes, is_indexed, is_tracked, lists, succeeded, success,
 };
-use super::sight::{AllSeen, Objection, Sight, count, demand, insist};
+use super::rules::Rules;
+use super::sight::{AllVersions, Objection, Sight, count, demand, insist};
 use super::terms::{after, is_active, is_instance, owns};
 use crate::checks::Verdict;
 use crate::world::{World, Write};
@@ -71,7 +71,7 @@ fn is_running(job: &Job, sight: Sight<'_>) -> Result<(), Objection> {
     demand(!is_late, "job-pod-after-end", || "its deadline has passed".into())
 }
 
-fn has_room(job: &Job, created: &Pod, pods: &AllSeen<'_, Pod>) -> Result<(), Objection> {
+fn has_room(job: &Job, created: &Pod, pods: &AllVersions<'_, Pod>) -> Result<(), Objection> {
     let spec = job.spec();
     demand(is_instance(created, spec.template()), "pod-is-not-of-template", || {
         "its template differs".into()
@@ -112,7 +112,7 @@ fn has_room(job: &Job, created: &Pod, pods: &AllSeen<'_, Pod>) -> Result<(), Obj
 fn has_backed_off(
     job: &Job,
     created: &Pod,
-    pods: &AllSeen<'_, Pod>,
+    pods: &AllVersions<'_, Pod>,
     now: Timestamp,
 ) -> Result<(), Objection> {
     if succeeded(job) > 0 || pods.most(has_succeeded) > 0 {

@@ -11,11 +11,11 @@ use isopod_api::view::core::Pod;
 use isopod_api::view::{List, Str, View};
 use isopod_rules::pod::is_terminal;
 
-use super::Rules;
 use super::job_terms::{
     CONTROLLER, completed_indexes, end, failed_indexes, failure, failure_action, has_succeeded, index_of,
     is_indexed, is_tracked, lists, success,
 };
+use super::rules::Rules;
 use super::sight::{Objection, Sight, count, demand, is_recently_restored};
 use super::terms::{is_active, owns};
 use crate::checks::Verdict;

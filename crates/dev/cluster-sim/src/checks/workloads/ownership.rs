@@ -4,7 +4,7 @@ use isopod_api::Value;
 use isopod_api::view::meta::OwnerReference;
 use jiff::Timestamp;
 
-use super::Rules;
+use super::rules::Rules;
 use super::sight::{Sight, insist};
 use super::terms::{after, selects};
 use crate::checks::Verdict;

@@ -9,7 +9,7 @@ use isopod_api::view::core::{Container, ContainerStatus, Pod, PodPhase};
 use isopod_rules::pod::{is_sidecar, is_terminal, phase};
 use jiff::Timestamp;
 
-use super::Rules;
+use super::rules::Rules;
 use super::sight::{Objection, demand, insist};
 use super::terms::{after, node_of};
 use crate::checks::{Verdict, Violation};

@@ -12,7 +12,7 @@ use isopod_rules::priority::priority;
 use isopod_rules::taints::tolerates;
 use jiff::Timestamp;
 
-use super::Rules;
+use super::rules::Rules;
 use super::sight::{Sight, insist};
 use super::terms::{after, is_active, node_of};
 use crate::checks::Verdict;

@@ -6,7 +6,7 @@ use isopod_api::view::apps::ReplicaSet;
 use isopod_api::view::core::{Pod, ReplicationController};
 use isopod_rules::pod::is_terminal;
 
-use super::Rules;
+use super::rules::Rules;
 use super::sight::{Sight, demand};
 use super::terms::{is_active, is_instance, owns, selects};
 use crate::checks::Verdict;

@@ -1,7 +1,7 @@
 //! What the sender of a write could have seen when it decided on it.
 //!
 //! It may have seen any version of each object since [`World::horizon`], so a rule holds against it only what was
-//! [always](Seen::always) true, and allows it what was [ever](Seen::ever) true. It has seen its own creations,
+//! [always](Versions::always) true, and allows it what was [ever](Versions::ever) true. It has seen its own creations,
 //! deletions and updates, unless a fault hid their outcome from it.
 
 use std::time::Duration;
@@ -29,9 +29,9 @@ pub(super) fn demand(holds: bool, rule: &'static str, why: impl FnOnce() -> Stri
 }
 
 /// The states of one name that the sender could have seen, oldest first. `None` is the absence of an object.
-pub(super) struct Seen<'w, K>(Vec<Option<&'w K>>);
+pub(super) struct Versions<'w, K>(Vec<Option<&'w K>>);
 
-impl<'w, K> Seen<'w, K> {
+impl<'w, K> Versions<'w, K> {
     /// Whether the object existed all the time, and passed the test.
     pub(super) fn always(&self, test: impl Fn(&'w K) -> bool) -> bool {
         self.0.iter().all(|state| state.is_some_and(&test))
@@ -48,10 +48,10 @@ impl<'w, K> Seen<'w, K> {
 }
 
 /// The objects of a kind in a namespace.
-pub(super) struct AllSeen<'w, K>(Vec<Seen<'w, K>>);
+pub(super) struct AllVersions<'w, K>(Vec<Versions<'w, K>>);
 
-impl<'w, K> AllSeen<'w, K> {
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Seen<'w, K>> {
+impl<'w, K> AllVersions<'w, K> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Versions<'w, K>> {
         self.0.iter()
     }
 
@@ -100,23 +100,23 @@ impl<'w> Sight<'w> {
     }
 
     /// An object in the namespace of the write, or a cluster-scoped one.
-    pub(super) fn named<K: BuiltInKind>(&self, name: &str) -> Seen<'w, K> {
+    pub(super) fn named<K: BuiltInKind>(&self, name: &str) -> Versions<'w, K> {
         self.seen(self.world.history.of(K::KIND_NAME, self.namespace::<K>(), name))
     }
 
     /// All objects of a kind in the namespace of the write, or all of a cluster-scoped kind.
-    pub(super) fn all<K: BuiltInKind>(&self) -> AllSeen<'w, K> {
+    pub(super) fn all<K: BuiltInKind>(&self) -> AllVersions<'w, K> {
         let namespace = self.namespace::<K>();
         let is_near = |versions: &&[Version]| {
             let object = versions.iter().find_map(|version| version.object.as_ref());
             object.is_some_and(|object| object.metadata().namespace() == namespace)
         };
         let all = self.world.history.of_kind(K::KIND_NAME).filter(is_near);
-        AllSeen(all.map(|versions| self.seen(versions)).collect())
+        AllVersions(all.map(|versions| self.seen(versions)).collect())
     }
 
     /// The written object. A later object of the same name is left out.
-    pub(super) fn subject<K: BuiltInKind>(&self) -> Seen<'w, K> {
+    pub(super) fn subject<K: BuiltInKind>(&self) -> Versions<'w, K> {
         let meta = self.write.object().metadata();
         let mut seen = self.named::<K>(meta.name());
         seen.0.retain(|state| state.is_some_and(|object| object.uid() == meta.uid()));
@@ -173,7 +173,7 @@ impl<'w> Sight<'w> {
         if K::IS_NAMESPACED { self.write.object().metadata().namespace() } else { "" }
     }
 
-    fn seen<K: BuiltInKind>(&self, mut versions: &'w [Version]) -> Seen<'w, K> {
+    fn seen<K: BuiltInKind>(&self, mut versions: &'w [Version]) -> Versions<'w, K> {
         let written = self.write.object().metadata();
         let object = versions.iter().find_map(|version| version.object.as_ref());
         if K::KIND_NAME == self.write.kind && object.is_some_and(|it| it.metadata().name() == written.name())
@@ -186,7 +186,7 @@ impl<'w> Sight<'w> {
             versions = &versions[own..];
         }
         let states = versions.iter().map(|version| version.object.as_ref().map(K::of));
-        Seen(if versions.is_empty() { vec![None] } else { states.collect() })
+        Versions(if versions.is_empty() { vec![None] } else { states.collect() })
     }
 
     /// A patch does not count: it succeeds on a version that its sender has not seen.

@@ -10,8 +10,8 @@ use isopod_api::view::apps::{
 use isopod_api::view::core::{PersistentVolumeClaim, Pod};
 use isopod_rules::pod::is_terminal;
 
-use super::Rules;
-use super::sight::{Objection, Seen, Sight, count, demand, insist};
+use super::rules::Rules;
+use super::sight::{Objection, Sight, Versions, count, demand, insist};
 use super::terms::{is_instance, owns, revision_of, rounded_up, serves, split_ordinal};
 use crate::checks::Verdict;
 use crate::world::{World, Write};
@@ -74,7 +74,7 @@ struct Step<'w> {
 }
 
 impl<'w> Step<'w> {
-    fn pod_at(&self, ordinal: i64) -> Seen<'w, Pod> {
+    fn pod_at(&self, ordinal: i64) -> Versions<'w, Pod> {
         self.sight.named(&format!("{}-{ordinal}", self.set.name()))
     }
 

@@ -5,7 +5,7 @@ use isopod_api::view::apps::StatefulSet;
 use isopod_api::view::core::{PersistentVolumeClaim, Pod};
 use isopod_api::view::meta::OwnerReference;
 
-use super::Rules;
+use super::rules::Rules;
 use super::sight::{Sight, insist};
 use super::statefulset::ordinals;
 use super::terms::{owns, split_ordinal};

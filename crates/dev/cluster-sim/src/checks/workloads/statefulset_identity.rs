@@ -12,7 +12,7 @@ use isopod_api::view::View;
 use isopod_api::view::core::Pod;
 use isopod_rules::pod::is_terminal;
 
-use super::Rules;
+use super::rules::Rules;
 use crate::checks::{Verdict, require};
 use crate::world::{Component, ContainerChange, World, Write};
 

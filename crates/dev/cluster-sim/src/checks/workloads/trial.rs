@@ -6,7 +6,7 @@ use std::time::Duration;
 use isopod_api::{Value, json};
 use isopod_fixtures::merged;
 
-use super::{Rules, check};
+use super::rules::{Rules, check};
 use crate::checks::Check;
 use crate::script::{Fault, Setup};
 use crate::world::{

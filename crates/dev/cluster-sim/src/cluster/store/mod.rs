@@ -119,7 +119,7 @@ impl Store {
         self.data.lock().snapshot.is_some()
     }
 
-    /// Goes back to the last snapshot, at a revision that no client has seen and without history. Leases start anew. All
+    /// Goes back to the last snapshot, at a revision that no client has seen and without history. Leases start again. All
     /// connections must be dead.
     pub(super) fn restore(&self) {
         let mut data = self.data.lock();
