@@ -226,3 +226,54 @@ impl Executor {
         self.recorder.event(event.regarding.clone(), kind, event.reason, format!("{}{tail}", event.message));
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use isopod_api::json;
+    use isopod_api::view::core::Pod;
+    use isopod_controller_manager_core::plan::Tolerate;
+
+    use super::*;
+
+    /// Counts the writes that the cache will not show.
+    #[derive(Default)]
+    struct FailedWrites(AtomicUsize);
+
+    impl Observer for FailedWrites {
+        fn starting(&self, _: &Plan) {}
+        fn write_succeeded(&self, _: &Write, _: &Value) {}
+        fn write_failed(&self, _: &Write) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_terminating_namespace_ends_a_slow_start_without_a_failure() {
+        const REFUSAL: &str = r#"{"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 403,
+            "reason": "Forbidden", "message": "terminating", "details": {"causes": [{"reason": "NamespaceTerminating"}]}}"#;
+        let requests = Arc::new(AtomicUsize::new(0));
+        let seen = requests.clone();
+        let server = tower::service_fn(move |_: http::Request<kube::client::Body>| {
+            let is_first = seen.fetch_add(1, Ordering::Relaxed) == 0;
+            let (code, body) = if is_first {
+                (http::StatusCode::CREATED, "{}")
+            } else {
+                (http::StatusCode::FORBIDDEN, REFUSAL)
+            };
+            let mut response = http::Response::new(kube::client::Body::from(body.as_bytes().to_vec()));
+            *response.status_mut() = code;
+            std::future::ready(Ok::<_, std::convert::Infallible>(response))
+        });
+        let executor = Executor::new(kube::Client::new(server, "d"), "test");
+        let pod = Pod::from_json(json!({"metadata": {"namespace": "d", "generateName": "p-"}}));
+        let create = Action::create(&pod).tolerating(Tolerate { terminating: true, ..Tolerate::default() });
+        let plan = Plan { steps: vec![Step::SlowStart(vec![create; 10])], ..Plan::nothing() };
+        let failed = FailedWrites::default();
+        assert_eq!(executor.run(plan, &failed).await.failure, None);
+        assert_eq!(requests.load(Ordering::Relaxed), 3, "batches of one and two");
+        assert_eq!(failed.0.load(Ordering::Relaxed), 9, "no expectation is left for a skipped pod");
+    }
+}
