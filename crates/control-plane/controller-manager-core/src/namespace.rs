@@ -2,7 +2,7 @@
 //!
 //! Pods are deleted first and everything else only once they are gone, so that objects that protect pods, such as
 //! NetworkPolicies, outlive them. Matches upstream's pkg/controller/namespace/deletion, including conditions and
-//! messages, except that Jobs do not wait for the pods that they hold.
+//! messages, except that Jobs do not wait for the stopped pods that they hold.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -80,10 +80,21 @@ pub fn order(resources: Vec<Resource>) -> (Option<Resource>, Vec<Resource>) {
     (pods.into_iter().next(), rest)
 }
 
+/// Whether only finalizers keep a deleted pod: the kubelet ends the grace period once the containers have stopped.
+pub fn has_stopped(pod: &ObjectMeta) -> bool {
+    pod.is_deleting() && pod.deletion_grace_period_seconds().unwrap_or(0) == 0
+}
+
 /// The resource that must not wait for the pods that remain. A Job with `backoffLimitPerIndex` keeps its finalizer on a
-/// failed pod until it has created the replacement, which a terminating namespace refuses.
-pub fn holder_of_pods(pods: &Report) -> Option<Resource> {
-    pods.finalizers.contains_key(TRACKING).then(Resource::of::<Job>)
+/// failed pod until it has created the replacement, which a terminating namespace refuses. All pods must have stopped,
+/// since what a Job owns, such as a NetworkPolicy, is collected with it.
+pub fn holder_of_pods(pods: &[ObjectMeta]) -> Option<Resource> {
+    (pods.iter().all(has_stopped) && pods.iter().any(is_held_by_job)).then(Resource::of::<Job>)
+}
+
+/// Whether the pod has the Job controller's finalizer.
+pub fn is_held_by_job(pod: &ObjectMeta) -> bool {
+    pod.finalizers().iter().any(|name| name == TRACKING)
 }
 
 /// The writes that follow a pass over the namespace's content, which began at `now`.
@@ -320,10 +331,14 @@ mod tests {
     }
 
     #[test]
-    fn jobs_do_not_wait_for_pods_that_they_hold() {
-        let held = |name: &str| Report { finalizers: [(name.to_owned(), 1)].into(), ..Report::default() };
-        assert_eq!(holder_of_pods(&held(TRACKING)), Some(Resource::of::<Job>()));
-        assert_eq!(holder_of_pods(&held("example.com/hold")), None);
+    fn jobs_that_hold_pods_are_deleted_once_all_pods_have_stopped() {
+        let pod = |finalizer: &str, grace: i64| {
+            ObjectMeta::from_json(json!({"finalizers": [finalizer], "deletionGracePeriodSeconds": grace,
+                "deletionTimestamp": "2026-01-01T00:00:00Z"}))
+        };
+        assert_eq!(holder_of_pods(&[pod(TRACKING, 0)]), Some(Resource::of::<Job>()));
+        assert_eq!(holder_of_pods(&[pod(TRACKING, 0), pod(TRACKING, 30)]), None);
+        assert_eq!(holder_of_pods(&[pod("example.com/hold", 0)]), None);
     }
 
     #[test]

@@ -7,11 +7,12 @@ use futures::StreamExt;
 use futures::stream;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Namespace, Pod};
+use isopod_api::view::meta::ObjectMeta;
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::namespace::{
-    Report, conclude, delete_content, estimate_seconds, holder_of_pods, is_finalized, mark_terminating,
-    order, wants_work,
+    Report, conclude, delete_content, estimate_seconds, has_stopped, holder_of_pods, is_finalized,
+    is_held_by_job, mark_terminating, order, wants_work,
 };
 use isopod_controller_manager_core::plan::{Action, Plan, Resource, Target};
 
@@ -37,8 +38,11 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let all = namespaces.store();
     control.on(&pods, move |queue, change| {
         // Deleting the last pod unblocks the other resources, without waiting for the estimated time.
-        let Change::Deleted(pod) = change else { return };
-        if all.find("", pod.namespace()).is_some_and(|namespace| namespace.deleting()) {
+        // So does its stopping, if a Job holds it.
+        let pod = change.object();
+        let unblocks = matches!(change, Change::Deleted(_))
+            || (has_stopped(pod.metadata()) && is_held_by_job(pod.metadata()));
+        if unblocks && all.find("", pod.namespace()).is_some_and(|namespace| namespace.deleting()) {
             queue.add(ObjectKey::new("", pod.namespace()));
         }
     });
@@ -100,8 +104,10 @@ async fn content(name: &str, executor: &Executor, context: &Context) -> Result<R
     let of = |resource: &Resource| served.iter().find(|served| served.resource == *resource);
     if let Some(pods) = pods.as_ref().and_then(of) {
         let now = context.now();
-        clear(name, pods, executor, now).await.into_report(&mut report);
-        if let Some(holder) = holder_of_pods(&report).as_ref().and_then(of) {
+        let cleared = clear(name, pods, executor, now).await;
+        let holder = holder_of_pods(&cleared.left);
+        cleared.into_report(&mut report);
+        if let Some(holder) = holder.as_ref().and_then(of) {
             clear(name, holder, executor, now).await.into_report(&mut report);
         }
         if !report.remaining.is_empty() || !report.content_failures.is_empty() {
@@ -122,7 +128,7 @@ async fn content(name: &str, executor: &Executor, context: &Context) -> Result<R
 struct DeletionResult {
     failure: Option<String>,
     remaining: Option<(Resource, usize)>,
-    finalizers: Vec<String>,
+    left: Vec<ObjectMeta>,
     estimate_seconds: i64,
 }
 
@@ -130,8 +136,11 @@ impl DeletionResult {
     fn into_report(self, report: &mut Report) {
         report.content_failures.extend(self.failure);
         report.remaining.extend(self.remaining);
-        for finalizer in self.finalizers {
-            *report.finalizers.entry(finalizer).or_default() += 1;
+        for meta in &self.left {
+            let names: BTreeSet<String> = meta.finalizers().iter().map(str::to_owned).collect();
+            for name in names {
+                *report.finalizers.entry(name).or_default() += 1;
+            }
         }
         report.estimate_seconds = report.estimate_seconds.max(self.estimate_seconds);
     }
@@ -183,10 +192,6 @@ async fn clear(
     }
     // A failure does not matter if the objects were deleted some other way.
     cleared.failure = failure.filter(|_| left.iter().any(|meta| !meta.is_deleting()));
-    for meta in &left {
-        let names: BTreeSet<String> = meta.finalizers().iter().map(str::to_owned).collect();
-        cleared.finalizers.extend(names);
-    }
     cleared.estimate_seconds = estimate_seconds(&left, now);
     if cleared.estimate_seconds == 0 && cleared.failure.is_none() {
         let Resource { group, version, plural } = &served.resource;
@@ -195,6 +200,7 @@ async fn clear(
         ));
     }
     cleared.remaining = Some((served.resource.clone(), left.len()));
+    cleared.left = left;
     cleared
 }
 
