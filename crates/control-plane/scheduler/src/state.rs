@@ -329,9 +329,18 @@ impl State {
             }
         } else if !self.assumed.contains(uid) {
             self.waiting(change, uid, now);
-        } else if self.queue.history(uid).is_some() {
-            // If the binding fails, the next attempt must see this version.
-            self.queue.set(Arc::new(PodInfo::new(pod.clone())), false, now);
+        } else {
+            let info = Arc::new(PodInfo::new(pod.clone()));
+            // PreBind nominates the chosen node, so the binding will not show which node the pod has left.
+            if let Change::Updated { old, .. } = change
+                && nominated(old).is_some_and(|left| Some(left) != nominated(pod))
+            {
+                self.wake(&ClusterEvent::PodRemoved(&info), Trigger::ASSIGNED_POD_DELETE, now);
+            }
+            if self.queue.history(uid).is_some() {
+                // If the binding fails, the next attempt must see this version.
+                self.queue.set(info, false, now);
+            }
         }
     }
 

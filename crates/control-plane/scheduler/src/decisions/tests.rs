@@ -141,6 +141,20 @@ fn cleared_nomination_requeues_other_pods() {
 }
 
 #[test]
+fn a_nomination_that_pre_bind_moves_requeues_other_pods() {
+    let nominee = |node: &str| large("nominee", json!({"status": {"nominatedNodeName": node}}));
+    let mut state = with_node();
+    state.pod_changed(&Change::Added(nominee("n")), NOW);
+    let info = state.queue.pop().expect("waiting");
+    assert!(matches!(attempt(&mut state, large("other", json!({}))), Decision::Wait { .. }));
+    state.assume("elsewhere", info);
+    state.pod_changed(&Change::Updated { old: nominee("n"), new: nominee("elsewhere") }, NOW);
+    let pod = state.next(NOW).expect("woken");
+    assert_eq!(pod.uid, "other");
+    assert!(matches!(state.decide(&pod, NOW, &mut |_| 0), Decision::Bind { .. }));
+}
+
+#[test]
 fn no_nodes_message_has_no_suffix_and_nomination_is_kept() {
     let mut state = state();
     let pod =
