@@ -26,6 +26,8 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 const RETRY_LOGGED: Duration = Duration::from_secs(1);
 /// Patches for one report. A writer that keeps changing the status causes a new report through the watch.
 const PATCHES_MAX: usize = 3;
+/// How long the watch gets to show a pod's final deletion.
+const DELETE_AGAIN_AFTER: Duration = Duration::from_secs(30);
 
 /// Status fields that the control plane writes. The kubelet's copy of them may be stale.
 const FOREIGN: [&str; 5] = [
@@ -55,7 +57,7 @@ pub(crate) async fn run(
     mut reports: watch::Receiver<Option<Report>>,
 ) {
     let mut writer = Writer { client, pods, shared, stored: StoredStatus::default(), deleted_after: None };
-    while reports.changed().await.is_ok() {
+    while writer.wait(&mut reports).await {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
             let Some(report) = reports.borrow_and_update().clone() else { break };
@@ -85,6 +87,20 @@ struct Writer {
 }
 
 impl Writer {
+    /// Waits until there is something to write. Returns false once the sender is dropped.
+    async fn wait(&mut self, reports: &mut watch::Receiver<Option<Report>>) -> bool {
+        let has_grace = self.shared.pod().metadata().deletion_grace_period_seconds() != Some(0);
+        if self.deleted_after.is_none() || !has_grace {
+            return reports.changed().await.is_ok();
+        }
+        // If a restore of the store undoes the deletion before the watch has shown it, the watch shows neither.
+        let Ok(changed) = tokio::time::timeout(DELETE_AGAIN_AFTER, reports.changed()).await else {
+            self.deleted_after = None;
+            return true;
+        };
+        changed.is_ok()
+    }
+
     async fn write(&mut self, report: &Report) -> Result<(), kube::Error> {
         let Some(pod) = self.shared.api_pod() else { return Ok(()) };
         let uid = pod.uid().to_owned();
@@ -297,7 +313,7 @@ mod tests {
         assert!(difference(&PodStatus::default(), &claimed).is_empty());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_finished_pod_is_deleted_again_only_after_a_restore() {
         use std::sync::atomic::{AtomicU32, Ordering};
         let requests = Arc::new(AtomicU32::new(0));
@@ -327,5 +343,10 @@ mod tests {
             writer.write(&Report { finished: true, ..Report::default() }).await.unwrap();
             assert_eq!(requests.load(Ordering::Relaxed), wanted, "{version}");
         }
+        // A restore that the watch does not show.
+        let (_sender, mut reports) = watch::channel(None);
+        assert!(writer.wait(&mut reports).await);
+        writer.write(&Report { finished: true, ..Report::default() }).await.unwrap();
+        assert_eq!(requests.load(Ordering::Relaxed), 4);
     }
 }
