@@ -33,7 +33,7 @@ pub(super) struct Scheduling {
     scheduled: BTreeSet<String>,
     /// The horizon at the creation of each pod that has claims.
     waiting: BTreeMap<String, Timestamp>,
-    /// When the labels or requests of a pod changed.
+    /// When the labels or requests of a pod changed, or it left a terminal phase.
     edited: Changes,
     /// By namespace, when a pod was removed or relabelled.
     departed: Changes,
@@ -65,7 +65,9 @@ impl Check for Scheduling {
             Some((Some(old), Some(new))) if places(Some(old), new) => return self.bound(new, write, world),
             Some((Some(old), Some(new))) => {
                 let is_relabelled = old.metadata().labels() != new.metadata().labels();
-                self.edited.note(new.uid(), is_relabelled || held(old) != held(new), world);
+                // A kubelet's patch that is under way undoes a terminal phase that someone else has just written.
+                let is_revived = is_terminal(old) && !is_terminal(new);
+                self.edited.note(new.uid(), is_relabelled || is_revived || held(old) != held(new), world);
                 self.departed.note(new.namespace(), is_relabelled, world);
                 return require(
                     old.spec().node_name() == new.spec().node_name(),
@@ -326,6 +328,18 @@ mod tests {
         assert_eq!(bind(&mut scene, || pod("b").requests("cpu", "2")), "binding-fits-node");
         scene.begin(Fault::Crash { of: Component::Scheduler(0), lasts: Span::seconds(1) });
         assert_eq!(bind(&mut scene, || pod("c").requests("cpu", "2")), "");
+    }
+
+    #[test]
+    fn a_revived_pod_counts_once_it_must_have_been_seen() {
+        let mut scene = scene();
+        for phase in ["Succeeded", "Running"] {
+            scene.wait();
+            scene.put("Pod", pod("a").requests("cpu", "2").on("n0").phase(phase));
+        }
+        assert_eq!(bind(&mut scene, || pod("b").requests("cpu", "2")), "");
+        scene.wait();
+        assert_eq!(bind(&mut scene, || pod("c").requests("cpu", "1")), "binding-fits-node");
     }
 
     #[test]
