@@ -59,6 +59,11 @@ impl History {
         self.faults.iter().map(|(fault, _)| fault)
     }
 
+    /// The faults that have ended since the horizon, each with its end.
+    pub fn ended_faults(&self) -> impl Iterator<Item = (&Fault, Timestamp)> {
+        self.faults.iter().filter_map(|(fault, end)| end.map(|end| (fault, end)))
+    }
+
     pub(super) fn record(&mut self, now: Timestamp, occurrence: &Occurrence) {
         match occurrence {
             Occurrence::Write(write) if !write.is_routine() => {

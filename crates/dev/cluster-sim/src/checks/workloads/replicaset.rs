@@ -64,7 +64,7 @@ mod tests {
 
     use super::super::trial::{Trial, owned, pod, workload};
     use super::*;
-    use crate::script::{Effect, Fault, RequestFilter};
+    use crate::script::{Effect, Fault, RequestFilter, Span};
     use crate::world::Component;
 
     #[test]
@@ -77,6 +77,19 @@ mod tests {
             let mut trial = Trial::of::<Sizes>(&[&set]);
             let of = Component::ControllerManager(0);
             trial.begin(Fault::Requests { of, matching: RequestFilter::default(), count: 1, effect });
+            assert_eq!(trial.by("replicaset-controller").put(&first), "ok");
+            assert_eq!(trial.put(&second), expected);
+        }
+    }
+
+    #[test]
+    fn restarted_controller_may_miss_only_a_creation_that_was_under_way() {
+        let set = workload("ReplicaSet", "a", json!({"replicas": 1}));
+        let [first, second] = ["p", "q"].map(|name| owned(&set, pod(name, json!({}))));
+        for (seconds, expected) in [(0, "ok"), (1, "replicaset-creates-above-size")] {
+            let mut trial = Trial::of::<Sizes>(&[&set]);
+            let crash = Fault::Crash { of: Component::ControllerManager(0), lasts: Span::default() };
+            trial.begin(crash.clone()).end(crash).wait(seconds);
             assert_eq!(trial.by("replicaset-controller").put(&first), "ok");
             assert_eq!(trial.put(&second), expected);
         }

@@ -181,7 +181,8 @@ impl<'w> Sight<'w> {
             versions = &versions[..versions.len() - 1];
         }
         if self.remembers
-            && let Some(own) = versions.iter().rposition(|version| self.is_own(version))
+            && let Some(own) =
+                versions.iter().rposition(|version| self.is_own(version) && !self.is_posthumous(version))
         {
             versions = &versions[own..];
         }
@@ -195,6 +196,18 @@ impl<'w> Sight<'w> {
         version.request.as_ref().zip(controller).is_some_and(|(request, controller)| {
             request.sender.is(controller)
                 && matches!(request.verb, Verb::Create | Verb::Update | Verb::Delete)
+        })
+    }
+
+    /// Whether a crashed process may have sent the write, and its successor may have listed before it was stored.
+    fn is_posthumous(&self, version: &Version) -> bool {
+        // The way to the server, and from there to the store.
+        let under_way = self.world.setup.latency.0 * 2;
+        self.world.history.ended_faults().any(|(fault, restart)| match fault {
+            Fault::Crash { of: Component::ControllerManager(_), lasts } => {
+                restart <= version.since && version.since <= restart - lasts.0 + under_way
+            }
+            _ => false,
         })
     }
 }

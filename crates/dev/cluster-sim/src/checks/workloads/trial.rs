@@ -84,6 +84,11 @@ impl Trial {
         self
     }
 
+    pub(super) fn end(&mut self, fault: Fault) -> &mut Self {
+        self.occur(&Occurrence::FaultEnded(fault));
+        self
+    }
+
     pub(super) fn put(&mut self, object: &Value) -> String {
         self.write(object, Some(object.clone()))
     }
