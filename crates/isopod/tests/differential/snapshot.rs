@@ -33,6 +33,8 @@ const RACY_EVENTS: [&str; 11] = [
 ];
 /// The annotation with which the test makes a controller sync an object.
 pub(crate) const TOUCHED: &str = "touched";
+/// The key of a scenario's PodDisruptionBudget in the normal form.
+const BUDGET: &str = "poddisruptionbudgets/app";
 /// client-go drops an object's events after a burst of 25.
 const EVENT_BURST: i64 = 24;
 
@@ -272,9 +274,26 @@ impl NormalForm {
                 out.extend(only.map(|(event, message)| format!("event of {name} only: {event}: {message}")));
             }
         }
+        if upstream.has_budget_that_failed_on_a_terminating_pod() {
+            // A deliberate difference: isopod ignores that pod.
+            let fields = ["conditions[].reason:", "conditions[].message:", "expectedPods:"];
+            out.retain(|line| {
+                !fields.iter().any(|field| line.starts_with(&format!("{BUDGET}.status.{field}")))
+            });
+        }
         out.sort();
         out.dedup();
         out
+    }
+
+    /// Whether the PodDisruptionBudget has failed to sync because the controller of a pod is gone, while a pod terminates.
+    fn has_budget_that_failed_on_a_terminating_pod(&self) -> bool {
+        let budgets = self.objects.get(BUDGET).into_iter().flatten();
+        let mut conditions = budgets.flat_map(|budget| items(&budget["status"]["conditions"]));
+        let mut pods =
+            self.objects.iter().filter(|(key, _)| key.starts_with("pods/")).flat_map(|(_, pods)| pods);
+        conditions.any(|condition| text(&condition["message"]).starts_with("found no controllers for pod"))
+            && pods.any(is_deleted)
     }
 }
 
