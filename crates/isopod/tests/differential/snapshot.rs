@@ -276,7 +276,8 @@ impl NormalForm {
         }
         if upstream.has_budget_that_failed_on_a_terminating_pod() {
             // A deliberate difference: isopod ignores that pod.
-            let fields = ["conditions[].reason:", "conditions[].message:", "expectedPods:"];
+            let fields =
+                ["conditions[].reason:", "conditions[].message:", "expectedPods:", "desiredHealthy:"];
             out.retain(|line| {
                 !fields.iter().any(|field| line.starts_with(&format!("{BUDGET}.status.{field}")))
             });
