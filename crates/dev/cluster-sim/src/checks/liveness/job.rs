@@ -12,21 +12,10 @@ use isopod_rules::pod::{is_ready, is_terminal, phase};
 use super::owner::{self, count};
 use super::refusal;
 use super::report::{Report, Urgency, after};
+pub(super) use crate::checks::workloads::job_terms::{condition, end};
 use crate::world::World;
 
 const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
-
-/// The condition of this type, if it is true.
-pub(super) fn condition<'j>(job: &'j Job, kind: &str) -> Option<&'j JobCondition> {
-    job.status()
-        .conditions()
-        .iter()
-        .find(|condition| condition.type_() == kind && condition.status() == "True")
-}
-
-pub(super) fn end(job: &Job) -> Option<&JobCondition> {
-    condition(job, "Complete").or_else(|| condition(job, "Failed"))
-}
 
 fn is_managed_elsewhere(job: &Job) -> bool {
     job.spec().managed_by().is_some_and(|by| by != "kubernetes.io/job-controller")

@@ -13,7 +13,7 @@ use super::sight::count;
 pub(super) const CONTROLLER: &str = "job-controller";
 
 /// The condition of this type, if it is true.
-pub(super) fn condition<'j>(job: &'j Job, kind: &str) -> Option<&'j JobCondition> {
+pub(crate) fn condition<'j>(job: &'j Job, kind: &str) -> Option<&'j JobCondition> {
     job.status()
         .conditions()
         .iter()
@@ -21,7 +21,7 @@ pub(super) fn condition<'j>(job: &'j Job, kind: &str) -> Option<&'j JobCondition
 }
 
 /// The terminal condition.
-pub(super) fn end(job: &Job) -> Option<&JobCondition> {
+pub(crate) fn end(job: &Job) -> Option<&JobCondition> {
     condition(job, "Complete").or_else(|| condition(job, "Failed"))
 }
 

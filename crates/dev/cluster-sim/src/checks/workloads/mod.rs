@@ -14,7 +14,7 @@ mod disruption;
 mod generation;
 mod job;
 mod job_counts;
-mod job_terms;
+pub(super) mod job_terms;
 mod ownership;
 mod pod;
 mod pod_removal;
