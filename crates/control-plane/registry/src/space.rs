@@ -39,27 +39,51 @@ pub fn usage(root: &Path) -> io::Result<Usage> {
         let files = fs::read_dir(root.join(directory))?.flatten();
         bytes += files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum::<u64>();
     }
-    Ok(Usage { bytes, available_bytes: available(root)? })
+    Ok(Usage { bytes, available_bytes: Disk::of(root)?.available() })
 }
 
-fn available(root: &Path) -> io::Result<u64> {
-    let filesystem = nix::sys::statvfs::statvfs(root)?;
-    let [free, capacity] = [filesystem.blocks_available(), filesystem.blocks()]
-        .map(|blocks| blocks * filesystem.fragment_size());
-    let data_dir = root.parent().unwrap_or(root);
-    if data_dir.metadata()?.dev() != root.metadata()?.dev() {
-        return Ok(free.saturating_sub(OWN_RESERVE_BYTES.min(capacity / 10)));
+/// Reads the state of the filesystem that a directory is on.
+pub(crate) type Measure = fn(&Path) -> io::Result<Disk>;
+
+/// The filesystem of a registry.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Disk {
+    pub(crate) bytes: u64,
+    pub(crate) free_bytes: u64,
+    /// Btrfs reports none.
+    pub(crate) inodes: u64,
+    pub(crate) free_inodes: u64,
+    /// Whether the data directory is on it too.
+    pub(crate) is_shared: bool,
+}
+
+impl Disk {
+    pub(crate) fn of(root: &Path) -> io::Result<Self> {
+        let filesystem = nix::sys::statvfs::statvfs(root)?;
+        Ok(Self {
+            bytes: filesystem.blocks() * filesystem.fragment_size(),
+            free_bytes: filesystem.blocks_available() * filesystem.fragment_size(),
+            inodes: filesystem.files(),
+            free_inodes: filesystem.files_available(),
+            is_shared: root.parent().unwrap_or(root).metadata()?.dev() == root.metadata()?.dev(),
+        })
     }
-    // Btrfs reports no inodes.
-    let has_inodes = filesystem.files_available() >= filesystem.files() / 100 * RESERVE_PERCENT;
-    let reserve = (capacity / 100 * RESERVE_PERCENT).max(RESERVE_BYTES_MIN);
-    Ok(if has_inodes { free.saturating_sub(reserve) } else { 0 })
+
+    /// How many more bytes the registry may store.
+    fn available(&self) -> u64 {
+        if !self.is_shared {
+            return self.free_bytes.saturating_sub(OWN_RESERVE_BYTES.min(self.bytes / 10));
+        }
+        let has_inodes = self.free_inodes >= self.inodes / 100 * RESERVE_PERCENT;
+        let reserve = (self.bytes / 100 * RESERVE_PERCENT).max(RESERVE_BYTES_MIN);
+        if has_inodes { self.free_bytes.saturating_sub(reserve) } else { 0 }
+    }
 }
 
 impl Registry {
     /// Fails unless `more` bytes fit. `held` is what the namespace has, if it gets only a share.
     pub(crate) fn require_room(&self, held: Option<u64>, more: u64) -> Result<(), Error> {
-        let Some(left) = available(&self.root)?.checked_sub(more.max(1)) else {
+        let Some(left) = (self.measure)(&self.root)?.available().checked_sub(more.max(1)) else {
             return Err(Error::NoRoom("the registry's disk has no room for this"));
         };
         match held.is_some_and(|held| held.saturating_add(more) > left) {
@@ -79,5 +103,34 @@ impl Registry {
             })?;
         }
         Ok(files.iter().filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserve_depends_on_the_disk_and_on_what_shares_it() {
+        const MIB: u64 = 1 << 20;
+        let disk = Disk {
+            bytes: 100_000 * MIB,
+            free_bytes: 10_000 * MIB,
+            inodes: 100,
+            free_inodes: 7,
+            is_shared: true,
+        };
+        let cases = [
+            (disk, 3000),
+            (Disk { free_bytes: 6000 * MIB, ..disk }, 0),
+            (Disk { free_inodes: 6, ..disk }, 0),
+            (Disk { inodes: 0, free_inodes: 0, ..disk }, 3000),
+            (Disk { bytes: 1000 * MIB, free_bytes: 500 * MIB, ..disk }, 244),
+            (Disk { is_shared: false, ..disk }, 9968),
+            (Disk { bytes: 100 * MIB, free_bytes: 50 * MIB, is_shared: false, ..disk }, 40),
+        ];
+        for (disk, mebibytes) in cases {
+            assert_eq!(disk.available(), mebibytes * MIB, "{disk:?}");
+        }
     }
 }

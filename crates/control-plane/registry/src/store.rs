@@ -27,6 +27,7 @@ use crate::current_tags::CurrentTags;
 use crate::error::Error;
 use crate::manifest::Manifest;
 use crate::names::{Digest, Reference, Repository};
+use crate::space::{Disk, Measure};
 
 pub(crate) const BLOBS: &str = "blobs";
 pub(crate) const REPOSITORIES: &str = "repositories";
@@ -58,6 +59,7 @@ pub(crate) struct Record {
 pub struct Registry {
     pub(crate) root: PathBuf,
     pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) measure: Measure,
     /// When the last sweep began, in seconds since 1970.
     pub(crate) swept: AtomicI64,
     /// Held while a request has a record in memory.
@@ -84,6 +86,10 @@ impl Registry {
     /// # Errors
     /// Its directories cannot be created.
     pub fn open(root: &Path, clock: Arc<dyn Clock>) -> io::Result<Arc<Self>> {
+        Self::open_with(root, clock, Disk::of)
+    }
+
+    pub(crate) fn open_with(root: &Path, clock: Arc<dyn Clock>, measure: Measure) -> io::Result<Arc<Self>> {
         for directory in [BLOBS, REPOSITORIES, UPLOADS] {
             fs::DirBuilder::new().recursive(true).mode(0o700).create(root.join(directory))?;
         }
@@ -91,6 +97,7 @@ impl Registry {
         Ok(Arc::new(Self {
             root: root.to_owned(),
             clock,
+            measure,
             swept,
             reading: Mutex::default(),
             manifests,

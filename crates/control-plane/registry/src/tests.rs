@@ -15,6 +15,7 @@ use serde_json::json;
 
 use crate::access::Caller;
 use crate::names::{Digest, Repository};
+use crate::space::{Disk, Measure};
 use crate::{Kind, NODE_PREFIX, Registry, Retention, Target, api, link_files};
 
 struct Client {
@@ -33,16 +34,23 @@ fn digest(content: &str) -> Digest {
     Digest::of(content.as_bytes(), None).unwrap()
 }
 
+/// What [`ROOMY`] accepts.
+const ROOM: u64 = 1 << 30;
+/// A disk that is the same on every host, however full its real one is.
+const ROOMY: Measure = |_| {
+    Ok(Disk { bytes: 2 * ROOM, free_bytes: ROOM + (256 << 20), inodes: 0, free_inodes: 0, is_shared: true })
+};
+
 impl Client {
     fn new() -> Self {
-        Self::new_in(&std::env::temp_dir(), |_| {})
+        Self::new_in(&std::env::temp_dir(), ROOMY, |_| {})
     }
 
-    fn new_in(parent: &Path, prepare: impl FnOnce(&Path)) -> Self {
+    fn new_in(parent: &Path, measure: Measure, prepare: impl FnOnce(&Path)) -> Self {
         let (root, clock) =
             (tempfile::tempdir_in(parent).unwrap(), Arc::new(ManualClock::new(SystemClock.now())));
         prepare(root.path());
-        Self { registry: Registry::open(root.path(), clock.clone()).unwrap(), clock, root }
+        Self { registry: Registry::open_with(root.path(), clock.clone(), measure).unwrap(), clock, root }
     }
 
     /// `line` is the method, the target, and headers as `name:value`.
@@ -181,8 +189,11 @@ async fn only_deletion_frees_an_image_and_a_backup_keeps_it() {
     link_files(client.root.path(), copy.path()).unwrap();
     assert_eq!(client.send(&format!("DELETE /v2/app/manifests/{old}"), "").await.status, 202);
     assert_eq!((client.send(&layer, "").await.status, client.blobs()), (404, 3));
-    let restored =
-        Client { registry: Registry::open(copy.path(), client.clock.clone()).unwrap(), root: copy, ..client };
+    let restored = Client {
+        registry: Registry::open_with(copy.path(), client.clock.clone(), ROOMY).unwrap(),
+        root: copy,
+        ..client
+    };
     assert_eq!(restored.send(&layer, "").await.body, "old");
 }
 
@@ -420,7 +431,7 @@ fn prune_frees_a_disk_that_has_no_byte_or_inode_left() {
         // Only this thread and those that it starts see the mount.
         unshare(CloneFlags::CLONE_NEWNS).unwrap();
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>).unwrap();
-        let mut client = Client::new_in(outer.path(), |root| {
+        let mut client = Client::new_in(outer.path(), Disk::of, |root| {
             mount(Some("disk"), root, Some("tmpfs"), MsFlags::empty(), Some("size=1m,nr_inodes=64")).unwrap();
         });
         client.root.disable_cleanup(true);
@@ -453,11 +464,10 @@ async fn namespace_leaves_uploads_and_disk_space_for_the_others() {
     let held = ["{}", "layer", &manifest("layer")].concat().len() as u64;
     assert_eq!([&busy, &other].map(|name| client.registry.held_by(name).unwrap()), [held, 0]);
 
-    let available = crate::usage(client.root.path()).unwrap().available_bytes;
     let refusal = |held, more| client.registry.require_room(held, more).err().map(|error| error.to_string());
-    assert_eq!([refusal(None, available / 4 * 3), refusal(Some(0), available / 4)], [None, None]);
-    assert!(refusal(Some(available / 2), available / 2).unwrap().contains("its share"));
-    assert!(refusal(None, available * 2).unwrap().contains("no room"));
+    assert_eq!([refusal(None, ROOM), refusal(Some(0), ROOM / 4)], [None, None]);
+    assert!(refusal(Some(ROOM / 2), ROOM / 2).unwrap().contains("its share"));
+    assert!(refusal(None, ROOM + 1).unwrap().contains("no room"));
 
     client.registry.begin_upload(&busy).unwrap();
     let first = client.registry.uploads_of(&busy).unwrap().remove(0);
