@@ -5,7 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use isopod_api::view::core::PodStatus;
+use isopod_api::view::core::{Pod, PodStatus};
+use isopod_rules::pod::is_terminal_phase;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::backoff::BackOff;
@@ -171,7 +172,7 @@ pub struct Memory {
     pub reclaim: bool,
     /// The pod has been seen deleted. A restore of the store may undo that, but not the pod's termination.
     pub was_deleted: bool,
-    /// The static pod's manifest was removed, or the pod was force-deleted: terminate it as if deleted.
+    /// The static pod's manifest was removed, or the pod was force-deleted, unbound or revived: terminate it as if deleted.
     pub removed: bool,
     /// The node's maximum crash loop back-off; `None` is the default.
     pub crash_delay_max: Option<SignedDuration>,
@@ -203,6 +204,16 @@ impl Memory {
     #[must_use]
     pub fn has_stopped(&self, sandbox: &Sandbox) -> bool {
         !sandbox.ready && self.stopped_sandboxes.contains(&sandbox.id)
+    }
+
+    /// Treats a pod whose deletion a restore of the store has undone as removed, so that it is purged and then starts
+    /// afresh. That is too late once `reported` is terminal, since that report may still reach the restored pod.
+    pub fn note_revival(&mut self, pod: &Pod, reported: &PodStatus) {
+        let has_ended = reported.phase().get().is_some_and(is_terminal_phase);
+        if self.was_deleted && !pod.metadata().is_deleting() && !has_ended {
+            self.removed = true;
+            self.purge = true;
+        }
     }
 
     /// Terminates the pod. If that is already under way, the first reason stays, and only a shorter grace period counts.
@@ -246,5 +257,29 @@ impl Memory {
     #[must_use]
     pub fn probed(&self, id: &str) -> ProbeResults {
         self.probes.get(id).copied().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+    use isopod_api::view::View;
+
+    use super::*;
+
+    #[test]
+    fn a_revived_pod_is_purged_unless_its_end_is_reported() {
+        let live = Pod::default();
+        let deleted = Pod::from_json(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}));
+        for (was_deleted, pod, phase, wanted) in [
+            (true, &live, "Running", true),
+            (true, &live, "Failed", false),
+            (true, &deleted, "Running", false),
+            (false, &live, "Running", false),
+        ] {
+            let mut memory = Memory { was_deleted, ..Memory::default() };
+            memory.note_revival(pod, &PodStatus::from_json(json!({"phase": phase})));
+            assert_eq!((memory.removed, memory.purge), (wanted, wanted), "{was_deleted} {phase}");
+        }
     }
 }

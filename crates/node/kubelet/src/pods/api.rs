@@ -208,7 +208,8 @@ mod tests {
         shared.view.write().status.set(PodStatus::PHASE, PodPhase::Running);
         pods.touch();
         assert_eq!(event(&mut stream).await, (EventType::Modified, "a Running".to_owned()));
-        pods.forget("a");
+        pods.remove("a", None);
+        pods.retire("a");
         assert_eq!(event(&mut stream).await, (EventType::Deleted, "a".to_owned()));
     }
 }

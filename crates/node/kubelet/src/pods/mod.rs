@@ -398,15 +398,25 @@ impl Pods {
         self.changed.send_modify(|n| *n += 1);
     }
 
-    fn forget(&self, uid: &str) {
-        self.by_uid.write().remove(uid);
+    /// Forgets a purged pod. If its source has it again, it is replaced by a new one, which is returned and needs a
+    /// worker. Sources change a pod under the lock of the map, so that no change falls between the two.
+    fn retire(&self, uid: &str) -> Option<Arc<PodShared>> {
+        let mut by_uid = self.by_uid.write();
+        let old = by_uid.remove(uid).filter(|old| !old.is_removed());
+        let returned = old.map(|old| self.new_entry(old.pod(), old.is_static));
+        if let Some(returned) = &returned {
+            by_uid.insert(uid.to_owned(), returned.clone());
+        }
+        drop(by_uid);
         self.touch();
+        returned
     }
 
     /// Updates a known pod, or adds a new one. Returns the pod if it is new, and so needs a worker.
     fn upsert(&self, pod: Arc<Pod>, is_static: bool) -> Option<Arc<PodShared>> {
         let uid = pod.uid().to_owned();
-        if let Some(known) = self.get(&uid) {
+        let mut by_uid = self.by_uid.write();
+        if let Some(known) = by_uid.get(&uid) {
             known.change(|d| {
                 // Downward API volumes expose them.
                 let (new, old) = (pod.metadata(), d.pod.metadata());
@@ -416,6 +426,12 @@ impl Pods {
             });
             return None;
         }
+        let shared = self.new_entry(pod, is_static);
+        by_uid.insert(uid, shared.clone());
+        Some(shared)
+    }
+
+    fn new_entry(&self, pod: Arc<Pod>, is_static: bool) -> Arc<PodShared> {
         let lifecycle = match has_started(&pod) {
             true if !is_terminal(&pod) => Lifecycle::Admitted(Progress::Active),
             false if !is_static && !self.is_listed() => Lifecycle::Queued,
@@ -423,13 +439,13 @@ impl Pods {
         };
         let shared = Arc::new(PodShared::new(pod, is_static));
         shared.view.write().lifecycle = lifecycle;
-        self.by_uid.write().insert(uid, shared.clone());
-        Some(shared)
+        shared
     }
 
     /// Marks a pod as removed from its source.
     pub(crate) fn remove(&self, uid: &str, last: Option<Arc<Pod>>) {
-        if let Some(known) = self.get(uid) {
+        let by_uid = self.by_uid.read();
+        if let Some(known) = by_uid.get(uid) {
             known.change(|d| {
                 d.removed = true;
                 if let Some(last) = last {
@@ -514,6 +530,19 @@ mod tests {
     }
 
     #[test]
+    fn a_pod_that_returns_while_it_stops_gets_a_new_worker_afterwards() {
+        let pods = Pods::new();
+        let pod: Arc<Pod> = Arc::new(isopod_api::yaml::from_slice(b"metadata: {uid: u}").unwrap());
+        let first = pods.upsert(pod.clone(), false).unwrap();
+        pods.remove("u", None);
+        assert!(pods.upsert(pod, false).is_none());
+        let second = pods.retire("u").unwrap();
+        assert!(!Arc::ptr_eq(&first, &second) && Arc::ptr_eq(&second, &pods.get("u").unwrap()));
+        pods.remove("u", None);
+        assert!(pods.retire("u").is_none() && pods.get("u").is_none());
+    }
+
+    #[test]
     fn an_unknown_pod_has_ended_once_all_are_listed() {
         let pods = Pods::new();
         assert!(!pods.has_ended("u"));
@@ -536,9 +565,9 @@ mod tests {
         pods.remove("b", None);
         assert_eq!(second.now_or_never(), Some(false));
         let mut last = Box::pin(pods.wait_for_namesakes(&last));
-        pods.forget("b");
+        pods.retire("b");
         assert_eq!(last.as_mut().now_or_never(), None);
-        pods.forget("a");
+        pods.retire("a");
         assert_eq!(last.now_or_never(), Some(true));
     }
 

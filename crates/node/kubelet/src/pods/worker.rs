@@ -47,8 +47,12 @@ const KILL_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 /// Passes a pod from its source to its worker, which is started if the pod is new.
 pub(crate) fn apply(kubelet: &Arc<Kubelet>, pod: Arc<Pod>, is_static: bool) {
     if let Some(shared) = kubelet.pods.upsert(pod, is_static) {
-        isopod_files::blocking::spawn(run(kubelet.clone(), shared));
+        start(kubelet, shared);
     }
+}
+
+fn start(kubelet: &Arc<Kubelet>, shared: Arc<PodShared>) {
+    isopod_files::blocking::spawn(run(kubelet.clone(), shared));
 }
 
 /// Reconciles a pod until it is fully removed or the kubelet shuts down.
@@ -96,10 +100,8 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
         worker.sync = None;
         let span = traces::sync(&kubelet.tracer, Stage::Terminated, &worker.pod);
         span.scope(std::pin::pin!(worker.remove_remaining_files())).await;
-        kubelet.pods.forget(&shared.uid);
-        // Its manifest may have come back meanwhile.
-        if shared.is_static && !shared.desired.lock().removed {
-            apply(&kubelet, shared.pod(), true);
+        if let Some(returned) = kubelet.pods.retire(&shared.uid) {
+            start(&kubelet, returned);
         }
     }
     drop(worker);
@@ -270,6 +272,7 @@ impl Worker {
     fn plan(&mut self) -> Plan {
         self.resume_from_mirror();
         let pod = self.pod.clone();
+        self.memory.note_revival(&pod, &self.status);
         let now = self.kubelet.now();
         let input = Input { pod: &pod, observed: &self.observed, now };
         let mut plan = plan(&input, &mut self.memory);
@@ -345,8 +348,11 @@ impl Worker {
         view.lifecycle.advance(plan.progress);
         drop(view);
         self.kubelet.pods.touch();
-        // Once the terminal phase is reported, a replacement pod may arrive and must find the resources free.
-        if is_news {
+        if self.memory.removed && !self.shared.is_static {
+            // If the API has a pod with this UID again, its status is for the next worker to write.
+            self.reports.send_if_modified(|report| report.take().is_some());
+        } else if is_news {
+            // Once the terminal phase is reported, a replacement pod may arrive and must find the resources free.
             self.reports.send_replace(Some(Report { status: self.status.clone(), finished }));
         }
     }
