@@ -16,7 +16,6 @@ use crate::world::{Component, Occurrence, Verb, World, Write, describe, kind_of}
 const COLLECTOR: &str = "generic-garbage-collector";
 const FOREGROUND: &str = "foregroundDeletion";
 const ORPHAN: &str = "orphan";
-const JOB_TRACKING: &str = "batch.kubernetes.io/job-tracking";
 
 #[derive(Default)]
 pub(super) struct Garbage {
@@ -170,7 +169,8 @@ fn has_its_owners(object: &Value, world: &World) -> Verdict {
     })
 }
 
-/// A deleted object must be waiting for something. Namespaces and the finalizers of storage have their own rules.
+/// A deleted object must be waiting for something. Namespaces and the finalizers of storage and Jobs have their own
+/// rules.
 fn is_held(object: &Value, world: &World) -> Verdict {
     let finalizers = object.metadata().finalizers();
     let is_stranded = || {
@@ -181,7 +181,7 @@ fn is_held(object: &Value, world: &World) -> Verdict {
         || (finalizers.contains(FOREGROUND) && !dependents(object, world).any(|(_, blocks)| blocks))
         || match kind_of(object) {
             "Namespace" => false,
-            "Pod" => (finalizers.is_empty() || finalizers.contains(JOB_TRACKING)) && !is_stranded(),
+            "Pod" => finalizers.is_empty() && !is_stranded(),
             _ => finalizers.is_empty(),
         };
     require(!is_stuck, "deletion-completes", || {
@@ -237,6 +237,16 @@ mod tests {
         assert_eq!(scene().settled(), "");
         assert_eq!(scene().remove(controller(COLLECTOR), "Pod", "a"), "owned-object-is-not-collected");
         assert_eq!(scene().write(controller(COLLECTOR), "Pod", pod("a")), "live-owner-is-kept");
+    }
+
+    #[test]
+    fn a_deleted_pod_may_wait_for_its_job() {
+        let mut scene = Scene::new(Garbage::default());
+        let tracked = json!({"finalizers": ["batch.kubernetes.io/job-tracking"]});
+        scene.put("Pod", pod("a").deleted("2030-01-01T00:00:00Z").metadata(tracked));
+        assert_eq!(scene.settled(), "");
+        scene.put("Pod", pod("b").deleted("2030-01-01T00:00:00Z"));
+        assert_eq!(scene.settled(), "deletion-completes");
     }
 
     #[test]
