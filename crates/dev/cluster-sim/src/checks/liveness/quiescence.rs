@@ -129,6 +129,11 @@ fn is_restless(object: &Value, world: &World) -> bool {
             };
             outlook::may_be_rejected(template)
                 || world.objects.of_kind("ReplicaSet").filter(is_member).any(keeps_failing)
+                || world
+                    .objects
+                    .of_kind("ControllerRevision")
+                    .filter(is_member)
+                    .any(|it| keeps_rejected(root, it))
                 || template.active_deadline_seconds().is_some()
                 || never_rests(template)
                 || world
@@ -139,5 +144,38 @@ fn is_restless(object: &Value, world: &World) -> bool {
                     .any(|pod| never_rests(Pod::of(pod).spec()))
         }
         _ => false,
+    }
+}
+
+/// Whether a StatefulSet creates the pods below its partition from this revision, and they may be rejected.
+fn keeps_rejected(set: &Value, revision: &Value) -> bool {
+    set["spec"]["updateStrategy"]["rollingUpdate"]["partition"]
+        .as_i64()
+        .is_some_and(|partition| partition > 0)
+        && set["status"]["currentRevision"].as_str() == Some(revision.metadata().name())
+        && outlook::may_be_rejected(PodSpec::of(&revision["data"]["spec"]["template"]["spec"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+
+    #[test]
+    fn only_a_partition_keeps_a_revision_whose_pods_are_rejected() {
+        for (partition, current, node, wanted) in [
+            (1_i64, "old", "n0", true),
+            (0, "old", "n0", false),
+            (1, "new", "n0", false),
+            (1, "old", "", false),
+        ] {
+            let set = json!({"spec": {"updateStrategy": {"rollingUpdate": {"partition": partition}}},
+                "status": {"currentRevision": current}});
+            let spec = json!({"nodeName": node, "containers": [{"name": "main", "image": "app"}]});
+            let revision =
+                json!({"metadata": {"name": "old"}, "data": {"spec": {"template": {"spec": spec}}}});
+            assert_eq!(keeps_rejected(&set, &revision), wanted, "{partition} {current} {node}");
+        }
     }
 }
