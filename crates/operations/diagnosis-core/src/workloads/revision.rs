@@ -1,5 +1,6 @@
 //! Pods of a Deployment's old and new templates.
 
+use isopod_api::Value;
 use isopod_api::view::View;
 use isopod_api::view::apps::Deployment;
 use isopod_api::view::core::Pod;
@@ -15,14 +16,12 @@ pub(super) const REPLACE_FIRST: &str =
 
 /// The revision of a pod's ReplicaSet.
 pub(super) fn of(scope: &Scope, pod: &Pod) -> Option<u64> {
-    scope
-        .parent(pod.json())
-        .ok()??
-        .metadata()
-        .annotations()
-        .get("deployment.kubernetes.io/revision")?
-        .parse()
-        .ok()
+    of_set(scope.parent(pod.json()).ok()??)
+}
+
+/// The revision of a ReplicaSet.
+pub(super) fn of_set(set: &Value) -> Option<u64> {
+    set.metadata().annotations().get("deployment.kubernetes.io/revision")?.parse().ok()
 }
 
 /// The ready pods of the same Deployment that have an older template.

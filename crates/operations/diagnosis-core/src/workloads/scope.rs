@@ -32,6 +32,11 @@ impl<'f> Scope<'f> {
         Scope { facts, namespace: namespace.map(str::to_owned), events, replica_sets, jobs, inspected }
     }
 
+    /// `None` for all namespaces.
+    pub(super) fn namespace(&self) -> Option<&str> {
+        self.namespace.as_deref()
+    }
+
     /// Seconds since a time, 0 if it is absent.
     pub(super) fn age(&self, time: &Time) -> i64 {
         time.get().map_or(0, |time| self.facts.now().as_second() - time.as_second())

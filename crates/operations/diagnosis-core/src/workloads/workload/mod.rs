@@ -1,6 +1,7 @@
 //! Causes that are in an object other than a pod.
 
 mod autoscaler;
+mod back_off;
 pub(super) mod condition_failed;
 mod feature_disabled;
 mod idle;
@@ -32,12 +33,13 @@ pub(super) fn explain(scope: &Scope, resource: &Resource, object: &Value, steps:
     let is_explained = || {
         steps.iter().any(|step| step.verdict == Verdict::Problem && step.subject.as_ref() == Some(subject))
     };
-    let step = match &*resource.kind {
+    let mut step = match &*resource.kind {
         "PersistentVolumeClaim" => super::claim::explain(scope, object.view()),
         "Node" => super::node::not_ready::check(object),
         "HorizontalPodAutoscaler" => autoscaler::check(scope, subject, object.view()),
         "Namespace" => None,
         _ => pods_refused::check(scope, subject, object)
+            .or_else(|| back_off::check(scope, resource, subject, object, steps))
             .or_else(|| no_nodes::check(scope, subject, object.view()))
             .or_else(|| job_failed::check(scope, subject, object, is_explained))
             .or_else(|| idle::check(scope, subject, object))
@@ -47,7 +49,8 @@ pub(super) fn explain(scope: &Scope, resource: &Resource, object: &Value, steps:
             })
             .or_else(|| rollout::check(scope, subject, object, steps)),
     };
-    if let Some(step) = &step {
+    if let Some(step) = &mut step {
+        back_off::supersede(step, steps);
         old_revision::supersede(step, steps);
     }
     steps.extend(step);

@@ -1,0 +1,242 @@
+//! A controller that waits before it replaces pods that end at once.
+//!
+//! Only an event reports the wait, and outlives it. So the event counts only during its delay, and while a pod is missing.
+
+use isopod_api::Value;
+use isopod_api::view::View;
+use isopod_api::view::core::{Event, Pod};
+use isopod_rules::pod::is_terminal;
+
+use crate::workloads::case::Case;
+use crate::workloads::revision;
+use crate::workloads::scope::{Scope, owner_of, seen};
+use crate::workloads::text::{between, quote};
+use crate::{Cause, Resource, Step, Subject};
+
+const BACK_OFF: Cause = Cause::new("ReplacementBackOff");
+/// Seconds after a delay in which the next pod may still be missing, since clocks differ.
+const LATE_MAX: i64 = 30;
+
+/// What an event reports.
+struct Wait<'f> {
+    seconds: i64,
+    name: &'f str,
+    /// Absent if it was removed.
+    pod: Option<&'f Pod>,
+    reason: &'f str,
+}
+
+pub(super) fn check(
+    scope: &Scope,
+    resource: &Resource,
+    subject: &Subject,
+    object: &Value,
+    steps: &[Step],
+) -> Option<Step> {
+    let count = |field: &str| object["status"][field].as_i64().unwrap_or(0);
+    let wanted = object["spec"]["replicas"].as_i64().unwrap_or(0);
+    // The counts of a StatefulSet and a DaemonSet include failed pods.
+    let (is_short, may_have_failed) = match &*resource.kind {
+        "Deployment" if count("updatedReplicas") < wanted => {
+            return check(scope, &Resource::REPLICA_SETS, subject, newest_set(scope, subject)?, steps);
+        }
+        "ReplicaSet" | "ReplicationController" => (count("replicas") < wanted, false),
+        "StatefulSet" => (count("replicas") < wanted, count("readyReplicas") < wanted),
+        "DaemonSet" => {
+            let wanted = count("desiredNumberScheduled");
+            let done = count("numberReady").min(count("updatedNumberScheduled"));
+            (count("currentNumberScheduled") < wanted, done < wanted)
+        }
+        _ => return None,
+    };
+    if !is_short && !may_have_failed {
+        return None;
+    }
+    let current = |event| parse(scope, subject, event).filter(|wait| is_short || wait.pod.is_some());
+    let waits = scope.events(object).iter().filter_map(|event| Some((seen(event), current(*event)?)));
+    let (_, wait) = waits.max_by_key(|(time, _)| *time)?;
+    let is_outdated = Resource::DEPLOYMENTS.has(subject)
+        && newest_set(scope, subject).is_some_and(|set| set.metadata().uid() != object.metadata().uid());
+    // A survey comes to a Deployment, and then to its ReplicaSet.
+    let is_reported =
+        steps.iter().any(|step| step.cause == Some(BACK_OFF) && step.subject.as_ref() == Some(subject));
+    (!is_outdated && !is_reported).then(|| explain(scope, subject, &wait))
+}
+
+fn newest_set<'f>(scope: &Scope<'f>, deployment: &Subject) -> Option<&'f Value> {
+    let sets = scope.facts.list::<Pod>(&Resource::REPLICA_SETS, scope.namespace()).ok()?;
+    sets.into_iter()
+        .map(View::json)
+        .filter(|set| owner_of(set).as_ref() == Some(deployment))
+        .max_by_key(|set| revision::of_set(set))
+}
+
+/// The wait of an event, unless its time has passed or another pod has taken the name.
+fn parse<'f>(scope: &Scope<'f>, subject: &Subject, event: &'f Event) -> Option<Wait<'f>> {
+    if event.reason() != BACK_OFF.as_str() {
+        return None;
+    }
+    let seconds: i64 = between(event.message(), "Back-off ", "s ")?.parse().ok()?;
+    let (name, reason) = event.message().split_once("; pod ")?.1.split_once(" ended: ")?;
+    let time = seen(event)?;
+    if scope.facts.now().as_second() - time.as_second() > seconds.saturating_add(LATE_MAX) {
+        return None;
+    }
+    let pod = scope.facts.get::<Pod>(&Resource::PODS, &subject.namespace, name).ok().flatten();
+    let has_ended = |pod: &Pod| {
+        (is_terminal(pod) || pod.metadata().deletion_timestamp().is_set())
+            && pod.metadata().creation_timestamp().get() <= Some(time)
+    };
+    pod.is_none_or(has_ended).then_some(Wait { seconds, name, pod, reason })
+}
+
+fn explain(scope: &Scope, subject: &Subject, wait: &Wait) -> Step {
+    let Wait { seconds, name, pod, reason } = *wait;
+    let is_evicted = pod.is_some_and(|pod| pod.status().reason() == "Evicted");
+    let rejection = reason.strip_prefix("Pod was rejected: ");
+    let (end, advice) = match rejection {
+        Some(_) if is_evicted => ("was rejected by its node", "free that resource on the node"),
+        Some(_) => ("was rejected by its node", "correct that in the pod template, or on the node"),
+        None if is_evicted => {
+            ("was evicted", "raise the pod's requests and limits for that resource, or free it on the node")
+        }
+        None if reason.starts_with("Device Taint") => {
+            ("was evicted", "tolerate the device's taint in the claim, or remove the taint")
+        }
+        None if reason.contains("NoExecute taint") => (
+            "was evicted",
+            "add a toleration to the pod template, correct or remove its `nodeName`, or remove the taint",
+        ),
+        None if reason.starts_with("PodGC") => {
+            ("was removed", "correct or remove `nodeName` in the pod template, or bring the node back")
+        }
+        None => ("has ended", "remove that reason"),
+    };
+    let reason = quote(rejection.unwrap_or(reason));
+    let message = format!(
+        "pods end at once, and are replaced after a back-off of {seconds}s: pod {name} {end}: {reason}"
+    );
+    let retry = match pod.filter(|pod| !pod.metadata().deletion_timestamp().is_set()) {
+        Some(_) => format!("a new template or `kubectl -n {} delete pod {name}`", subject.namespace),
+        None => "a new template".to_owned(),
+    };
+    let step = Step::problem(BACK_OFF, subject.clone(), message)
+        .with_hint(format!("{advice}; {retry} ends the wait"));
+    match pod {
+        Some(pod) => revision::offering_undo(&Case { scope, pod, owner: subject.clone() }, step),
+        None => step,
+    }
+}
+
+/// Takes over the pods that their node has ended, so that one cause is one problem.
+pub(super) fn supersede(back_off: &mut Step, steps: &mut Vec<Step>) {
+    if back_off.cause != Some(BACK_OFF) {
+        return;
+    }
+    steps.retain_mut(|step| {
+        let is_same = step.subject == back_off.subject
+            && step.cause.as_ref().is_some_and(|cause| matches!(cause.as_str(), "Evicted" | "PodFailed"));
+        if is_same {
+            back_off.pods.append(&mut step.pods);
+        }
+        !is_same
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use expect_test::expect;
+    use isopod_api::{Value, json};
+
+    use crate::workloads::examples::{EARLIER, event, object, survey};
+    use crate::workloads::tests::{owned, with_metadata};
+    use crate::world::World;
+    use crate::{Inquiry, Resource};
+
+    const REJECTED: &str = "Pod was rejected: forbidden sysctl";
+    const TAINTED: &str = "Taint manager: deleting due to NoExecute taint";
+
+    fn back_off(uid: &str, reason: &str) -> Value {
+        let message = format!("Back-off 64s replacing pods that end at once; pod web-0 ended: {reason}");
+        event(uid, "ReplacementBackOff", &format!("(combined from similar events): {message}"))
+    }
+
+    fn workload(kind: &str, status: Value) -> Value {
+        object(kind, "web", json!({"replicas": 1}), status)
+    }
+
+    fn pod(kind: &str, phase: &str, reason: &str) -> Value {
+        let pod = object("Pod", "web-0", json!({}), json!({"phase": phase, "reason": reason}));
+        owned(pod, if kind == "ReplicationController" { "v1" } else { "apps/v1" }, kind, "web")
+    }
+
+    fn set(name: &str, revision: &str) -> Value {
+        let set = object("ReplicaSet", name, json!({"replicas": 1}), json!({}));
+        let set = with_metadata(set, "annotations", json!({"deployment.kubernetes.io/revision": revision}));
+        owned(set, "apps/v1", "Deployment", "web")
+    }
+
+    #[test]
+    fn rejected_pods_are_one_problem_for_each_kind() {
+        for (kind, status) in [
+            ("ReplicaSet", json!({})),
+            ("ReplicationController", json!({})),
+            ("StatefulSet", json!({"replicas": 1})),
+            ("DaemonSet", json!({"desiredNumberScheduled": 1, "currentNumberScheduled": 1})),
+        ] {
+            let failed = pod(kind, "Failed", "SysctlForbidden");
+            expect![[r#"
+                problem ReplacementBackOff: pods end at once, and are replaced after a back-off of 64s: pod web-0 was rejected by its node: forbidden sysctl
+                  hint: correct that in the pod template, or on the node; a new template or `kubectl -n shop delete pod web-0` ends the wait
+            "#]]
+            .assert_eq(&survey([workload(kind, status), failed, back_off("web", REJECTED)]));
+        }
+    }
+
+    #[test]
+    fn eviction_has_its_own_advice() {
+        let (set, failed) = (workload("ReplicaSet", json!({})), pod("ReplicaSet", "Failed", "Evicted"));
+        expect![[r#"
+            problem ReplacementBackOff: pods end at once, and are replaced after a back-off of 64s: pod web-0 was evicted: Low on memory
+              hint: raise the pod's requests and limits for that resource, or free it on the node; a new template or `kubectl -n shop delete pod web-0` ends the wait
+        "#]]
+        .assert_eq(&survey([set, failed, back_off("web", "Low on memory.")]));
+    }
+
+    #[test]
+    fn deployment_without_pods_has_the_back_off_of_its_replica_set() {
+        let objects = [workload("Deployment", json!({})), set("web-a", "1"), back_off("web-a", TAINTED)];
+        let answer =
+            World::new(objects.clone()).ask(&Inquiry::Object(Resource::DEPLOYMENTS.subject("shop", "web")));
+        expect![[r#"
+            ok: Deployment shop/web exists
+            problem ReplacementBackOff: pods end at once, and are replaced after a back-off of 64s: pod web-0 was evicted: Taint manager: deleting due to NoExecute taint
+              hint: add a toleration to the pod template, correct or remove its `nodeName`, or remove the taint; a new template ends the wait
+        "#]]
+        .assert_eq(&answer);
+        assert_eq!(survey(objects), answer.split_once('\n').unwrap().1);
+    }
+
+    #[test]
+    fn back_off_that_is_over_is_not_reported() {
+        let recent = || back_off("web", REJECTED);
+        let mut old = recent();
+        old["lastTimestamp"] = json!(EARLIER);
+        let daemons = json!({"desiredNumberScheduled": 1, "currentNumberScheduled": 1});
+        let ordered = object("StatefulSet", "web", json!({"replicas": 3}), json!({"replicas": 1}));
+        let updated = workload("Deployment", json!({}));
+        for (name, objects) in [
+            ("delay has passed", vec![workload("ReplicaSet", json!({})), old]),
+            ("replaced", vec![workload("ReplicaSet", json!({"replicas": 1})), recent()]),
+            ("replaced on its node", vec![workload("DaemonSet", daemons), recent()]),
+            ("replaced under its name", vec![ordered, pod("StatefulSet", "Pending", ""), recent()]),
+            (
+                "new template",
+                vec![updated, set("web-a", "9"), set("web-b", "10"), back_off("web-a", TAINTED)],
+            ),
+        ] {
+            let answer = survey(objects);
+            assert!(!answer.contains("ReplacementBackOff"), "{name}: {answer}");
+        }
+    }
+}
