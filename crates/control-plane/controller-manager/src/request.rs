@@ -128,7 +128,17 @@ pub(crate) async fn metadata_page(
     token: Option<&str>,
 ) -> Result<MetadataPage, ApiError> {
     let all = Target { resource: resource.clone(), namespace: None, name: String::new() };
-    let mut path = format!("{}?limit={limit}", path(&all, None));
+    metadata_page_of(client, &all, limit, token).await
+}
+
+/// Like [`metadata_page`], for a collection that may be that of one namespace.
+pub(crate) async fn metadata_page_of(
+    client: &kube::Client,
+    collection: &Target,
+    limit: usize,
+    token: Option<&str>,
+) -> Result<MetadataPage, ApiError> {
+    let mut path = format!("{}?limit={limit}", path(collection, None));
     if let Some(token) = token {
         path.push_str("&continue=");
         path.push_str(&url_encode(token));

@@ -1,7 +1,7 @@
 //! Remembers the owners that were deleted with the orphan policy.
 //!
-//! An owner loses its `orphan` finalizer when the graph shows no dependent. A dependent that a lagging informer reports
-//! later has an absent owner, and would be collected although the user asked to keep it.
+//! An owner loses its `orphan` finalizer even if some resource cannot be listed. A dependent that the informer of that
+//! resource reports later has an absent owner, and would be collected although the user asked to keep it.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -1,9 +1,10 @@
 //! The garbage collector: informers for all deletable resources feed the graph, and workers check and delete objects.
 //!
 //! Deletions are based on live reads of the object and its owners. Only an owner's set of dependents comes from the
-//! graph, which is why workers wait at the [`Barrier`].
+//! graph, which is why workers wait at the [`Barrier`], and why an orphan deletion also waits for a [`Census`].
 
 mod barrier;
+mod census;
 mod watches;
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
@@ -27,6 +28,7 @@ use crate::discovery::ServedResource;
 use crate::executor::{Executor, Unobserved};
 use crate::request;
 use barrier::Barrier;
+use census::{Census, Dependent};
 use watches::follow_discovery;
 
 const NAME: &str = "generic-garbage-collector";
@@ -84,6 +86,7 @@ struct Collector {
     kinds: RwLock<HashMap<(String, String), ServedResource>>,
     executor: Executor,
     barrier: Barrier,
+    census: Census,
     deletions: Deletions,
     /// The UIDs of the APIServices of extension API servers, whose resources can change without notice.
     extension_apis: Mutex<BTreeSet<String>>,
@@ -95,6 +98,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let context = context.clone();
     Some(Box::pin(async move {
         let (warnings, mut warned) = mpsc::channel(WARNINGS_MAX);
+        let client = context.client(NAME);
         let collector = Arc::new(Collector {
             graph: context.config.owner_graph.renew(),
             delete: WorkQueue::new("garbage_collector_attempt_to_delete"),
@@ -102,8 +106,9 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             absent: Mutex::default(),
             orphaning: Mutex::default(),
             kinds: RwLock::default(),
-            executor: Executor::new(context.client(NAME), NAME),
+            executor: Executor::new(client.clone(), NAME),
             barrier: Barrier::new(),
+            census: Census::new(client, context.config.gc_sync_timeout),
             deletions: context.deletions.clone(),
             extension_apis: Mutex::default(),
             warnings,
@@ -122,10 +127,12 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         for _ in 0..context.config.concurrent_gc_syncs {
             tasks.spawn(collector.clone().delete_worker());
             tasks.spawn(collector.clone().orphan_worker());
+            tasks.spawn(collector.clone().census_worker());
         }
         context.shutdown.cancelled().await;
         collector.delete.shut_down();
         collector.orphan.shut_down();
+        collector.census.shut_down();
         tasks.shutdown().await;
     }))
 }
@@ -158,6 +165,10 @@ impl Collector {
         while let Some(uid) = self.orphan.get().await {
             self.settle(&self.orphan, &uid, self.attempt_orphan(&uid).await);
         }
+    }
+
+    async fn census_worker(self: Arc<Self>) {
+        self.census.work(&self.orphan).await;
     }
 
     fn settle(&self, queue: &WorkQueue<String>, uid: &String, result: Result<(), Retry>) {
@@ -202,9 +213,12 @@ impl Collector {
     }
 
     async fn read(&self, id: &Id) -> Result<Option<LiveObject>, Retry> {
-        let target = self.target(id)?;
+        self.read_at(self.target(id)?, &id.uid).await
+    }
+
+    async fn read_at(&self, target: Target, uid: &str) -> Result<Option<LiveObject>, Retry> {
         match request::metadata(self.executor.client(), &target).await {
-            Ok(meta) if meta.uid() == id.uid => Ok(Some(LiveObject { target, meta })),
+            Ok(meta) if meta.uid() == uid => Ok(Some(LiveObject { target, meta })),
             Ok(_) => Ok(None),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(Retry::Read(error)),
@@ -310,20 +324,34 @@ impl Collector {
 
     async fn attempt_orphan(&self, uid: &str) -> Result<(), Retry> {
         self.barrier.current().await;
-        let Some(id) = self.graph.lock().id(uid) else { return Ok(()) };
-        let Some(owner) = self.read(&id).await? else { return Ok(()) };
+        let id = self.graph.lock().id(uid);
+        if let Some(id) = id {
+            let Some(listed) = self.census.dependents(&id) else { return Ok(()) };
+            self.release(&id, listed).await?;
+        }
+        self.census.forget(uid);
+        Ok(())
+    }
+
+    /// Orphans the `listed` dependents and those in the graph, and then removes the owner's finalizer.
+    async fn release(&self, id: &Id, mut listed: Vec<Dependent>) -> Result<(), Retry> {
+        let uid = id.uid.as_str();
+        let Some(owner) = self.read(id).await? else { return Ok(()) };
         self.orphaning.lock().remember(&owner.meta);
         // Dependents can enter the graph while others are being patched.
         let mut done = BTreeSet::new();
         loop {
-            let mut dependents = self.graph.lock().dependents(uid);
-            dependents.retain(|dependent| done.insert(dependent.uid.clone()));
+            let cached = self.graph.lock().dependents(uid);
+            let mut dependents: Vec<_> =
+                std::mem::take(&mut listed).into_iter().map(|one| (one.uid, Ok(one.target))).collect();
+            dependents.extend(cached.iter().map(|one| (one.uid.clone(), self.target(one))));
+            dependents.retain(|(uid, _)| done.insert(uid.clone()));
             if dependents.is_empty() {
                 let Some(release) = orphan(&owner, &[]).1 else { return Ok(()) };
                 return self.run(release).await;
             }
             let cuts: Vec<_> =
-                dependents.iter().map(|dependent| self.cut(&owner, dependent).boxed()).collect();
+                dependents.into_iter().map(|(uid, target)| self.cut(&owner, uid, target).boxed()).collect();
             let results: Vec<_> = stream::iter(cuts).buffer_unordered(ORPHANS_IN_FLIGHT).collect().await;
             if let Some(error) = results.into_iter().find_map(Result::err) {
                 warn!(uid, %error, "failed to orphan dependents");
@@ -333,8 +361,8 @@ impl Collector {
     }
 
     /// Removes one dependent's reference to `owner`.
-    async fn cut(&self, owner: &LiveObject, dependent: &Id) -> Result<(), Retry> {
-        let Some(latest) = self.read(dependent).await? else { return Ok(()) };
+    async fn cut(&self, owner: &LiveObject, uid: String, target: Result<Target, Retry>) -> Result<(), Retry> {
+        let Some(latest) = self.read_at(target?, &uid).await? else { return Ok(()) };
         let Some(action) = orphan(owner, std::slice::from_ref(&latest)).0.pop() else { return Ok(()) };
         self.run_on(&latest, action).await
     }

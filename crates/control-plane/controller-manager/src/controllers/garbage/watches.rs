@@ -68,9 +68,7 @@ fn update_watches(
     let wanted: BTreeMap<Resource, ServedResource> = found
         .resources
         .iter()
-        .filter(|served| served.can("delete") && served.can("list") && served.can("watch"))
-        // Events own nothing and are owned by nothing.
-        .filter(|served| !is_event(&served.resource))
+        .filter(|served| is_collected(served))
         .map(|served| (served.resource.clone(), served.clone()))
         .collect();
     {
@@ -96,6 +94,11 @@ fn update_watches(
         });
     }
     started
+}
+
+/// Whether the collector looks after a resource. Events own nothing and are owned by nothing.
+pub(super) fn is_collected(served: &ServedResource) -> bool {
+    served.can("delete") && served.can("list") && served.can("watch") && !is_event(&served.resource)
 }
 
 fn is_event(resource: &Resource) -> bool {

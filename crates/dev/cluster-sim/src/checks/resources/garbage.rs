@@ -25,8 +25,11 @@ pub(super) struct Garbage {
     relinked: Changes,
     /// When an owner stopped waiting for its dependents.
     unblocked: Changes,
-    /// For the dependents that an orphan deletion has missed, by UID: the owner's UID, and when it was released.
-    missed: BTreeMap<String, (String, Timestamp)>,
+    /// For the dependents that an orphan deletion has missed, by UID: the owner's UID, when it was released, and
+    /// whether the collector had to find the dependent.
+    missed: BTreeMap<String, (String, Timestamp, bool)>,
+    /// When the deletion of an object began.
+    deleted: Changes,
     disruptions: Disruptions,
     /// The resources whose last list by an informer of a controller manager has failed.
     unlisted: BTreeSet<(Component, String)>,
@@ -50,6 +53,7 @@ impl Check for Garbage {
             self.linked.note(uid, has_changed, world);
             self.relinked.note(uid, has_changed && write.old.is_some() && !write.is_by(COLLECTOR), world);
         }
+        self.deleted.note(uid, write.starts_deletion(), world);
         self.unblocked.note(uid, drops_finalizer(write, FOREGROUND), world);
         // The API server removes a Service's Endpoints in the request that removes the Service.
         let is_side_effect = write.request.as_ref().is_some_and(|request| request.resource != write.resource);
@@ -97,25 +101,29 @@ impl Garbage {
         })
     }
 
-    /// What existed at an orphan deletion stays, however stale the collector's cache is. Only the process that released
-    /// the owner knows how it was deleted.
+    /// What existed at an orphan deletion stays, however stale the collector's cache is. If a fault may have kept the
+    /// collector from listing a dependent, only the process that released the owner knows how it was deleted.
     fn spares_orphans(&mut self, old: &Value, write: &Write, world: &World) -> Verdict {
         let meta = old.metadata();
         if !write.starts_deletion() {
             if drops_finalizer(write, ORPHAN) {
                 let deleted = meta.deletion_timestamp().get();
+                let began = self.deleted.last(meta.uid(), world);
+                let could_list = !self.disruptions.hit(Component::ControllerManager, began, world);
                 let all = dependents(old, world).map(|(dependent, _)| dependent.metadata());
                 for missed in all.filter(|dependent| dependent.creation_timestamp().get() <= deleted) {
-                    self.missed.insert(missed.uid().to_owned(), (meta.uid().to_owned(), world.now));
+                    let was_listed = could_list && self.linked.last(missed.uid(), world) < began;
+                    self.missed
+                        .insert(missed.uid().to_owned(), (meta.uid().to_owned(), world.now, was_listed));
                 }
             }
             return Ok(());
         }
-        let is_to_stay = self.missed.get(meta.uid()).is_some_and(|(owner, since)| {
+        let is_to_stay = self.missed.get(meta.uid()).is_some_and(|(owner, since, was_listed)| {
             references(old).iter().any(|reference| reference.uid() == owner)
                 && self.unblocked.last(owner, world) < *since
                 && world.objects.by_uid(owner).is_none()
-                && !self.disruptions.hit(Component::ControllerManager, *since, world)
+                && (*was_listed || !self.disruptions.hit(Component::ControllerManager, *since, world))
         });
         require(!is_to_stay, "orphan-deletion-keeps-dependents", || describe(old))
     }
