@@ -1,0 +1,80 @@
+//! Relates a change of an owned object to its owner's key and expectations.
+
+use std::collections::HashMap;
+
+use isopod_api::object::split_api_version;
+use isopod_client::{Change, Expectations, ObjectKey};
+use isopod_controller_manager_core::meta::Meta;
+use isopod_controller_manager_core::plan::Object;
+use parking_lot::Mutex;
+
+/// The UID of the owner for which each key awaits creations, since an owner's name can be used again.
+pub(super) type Creators = Mutex<HashMap<ObjectKey, String>>;
+
+/// The key of the controlling owner, if that is of kind `O`.
+pub(crate) fn owner_key<O: Object, K: Object>(object: &K) -> Option<ObjectKey> {
+    let owner = object.controller()?;
+    let (group, _) = split_api_version(owner.api_version());
+    (owner.kind() == O::KIND_NAME && group == O::GROUP)
+        .then(|| ObjectKey::new(object.namespace(), owner.name()))
+}
+
+/// Counts a change towards the expectations of the owner of kind `O`. After a relist, an update may stand for a
+/// deletion and the creation of another object with the same name.
+pub(super) fn observe<O: Object, K: Object>(
+    expectations: &Expectations<ObjectKey>,
+    creators: &Creators,
+    change: &Change<K>,
+) {
+    let object = change.object();
+    let replaced = match change {
+        Change::Updated { old, new } if old.uid() != new.uid() => Some(old),
+        _ => None,
+    };
+    if let Some(old) = replaced
+        && let Some(key) = owner_key::<O, K>(old)
+    {
+        expectations.deletion_observed(&key, old.uid());
+    }
+    let Some(key) = owner_key::<O, K>(object) else { return };
+    if replaced.is_some() || matches!(change, Change::Added(_)) {
+        // Held until the creation is counted, so that no pass expects something for another owner in between.
+        let creators = creators.lock();
+        let owner = object.controller().map(|owner| owner.uid());
+        if creators.get(&key).is_none_or(|uid| owner == Some(uid.as_str())) {
+            expectations.creation_observed(&key);
+        }
+    }
+    if object.deleting() || matches!(change, Change::Deleted(_)) {
+        expectations.deletion_observed(&key, object.uid());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use isopod_api::json;
+    use isopod_api::view::View as _;
+    use isopod_api::view::apps::{Deployment, ReplicaSet};
+
+    use super::*;
+
+    #[test]
+    fn a_replaced_object_counts_as_a_deletion_and_a_creation() {
+        let set = |uid: &str| {
+            let owner =
+                json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "a", "controller": true});
+            Arc::new(ReplicaSet::from_json(
+                json!({"metadata": {"namespace": "d", "uid": uid, "ownerReferences": [owner]}}),
+            ))
+        };
+        let (expectations, key) = (Expectations::new(), ObjectKey::new("d", "a"));
+        expectations.expect(key.clone(), 1, ["first".to_owned()]);
+        for (uid, is_met) in [("first", false), ("second", true)] {
+            let change = Change::Updated { old: set("first"), new: set(uid) };
+            observe::<Deployment, _>(&expectations, &Creators::default(), &change);
+            assert_eq!(expectations.satisfied(&key), is_met);
+        }
+    }
+}
