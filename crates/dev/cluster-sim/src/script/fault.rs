@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{Span, Target, is_default};
-use crate::world::Component;
+use crate::world::{Component, Verb};
 
 /// Something that goes wrong.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -78,6 +78,13 @@ pub enum Recovery {
     Relist,
 }
 
+impl Fault {
+    /// Whether this only delays lists. A slow list hides no outcome, and is current when it arrives.
+    pub fn is_slow_list(&self) -> bool {
+        matches!(self, Self::Requests { matching, effect: Effect::DelayRequest(_), .. } if matching.verb == Some(Verb::List))
+    }
+}
+
 /// Selects requests. By default, all writes except those of Events and Leases.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -87,7 +94,7 @@ pub struct RequestFilter {
     pub resource: Option<String>,
     /// The verb.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub verb: Option<crate::world::Verb>,
+    pub verb: Option<Verb>,
 }
 
 /// What happens to a request.

@@ -5,8 +5,8 @@ use std::mem::discriminant;
 
 use jiff::Timestamp;
 
-use crate::script::{Effect, Fault};
-use crate::world::{Component, Occurrence, Verb, World};
+use crate::script::Fault;
+use crate::world::{Component, Occurrence, World};
 
 /// When one fact last changed, for each object. A restore changes every fact.
 #[derive(Default)]
@@ -49,11 +49,7 @@ impl Disruptions {
     pub(super) fn hit(&self, role: fn(u8) -> Component, since: Timestamp, world: &World) -> bool {
         let recent = self.ended.iter().filter(|(end, _)| *end >= since).map(|(_, fault)| fault);
         recent.chain(&world.faults).any(|fault| match fault {
-            Fault::Requests { matching, effect: Effect::DelayRequest(_), .. }
-                if matching.verb == Some(Verb::List) =>
-            {
-                false
-            }
+            _ if fault.is_slow_list() => false,
             Fault::Crash { of, .. } | Fault::Partition { of, .. } | Fault::Requests { of, .. } => {
                 matches!(of, Component::ApiServer(_)) || discriminant(of) == discriminant(&role(0))
             }

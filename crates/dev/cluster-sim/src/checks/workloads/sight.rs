@@ -243,9 +243,7 @@ fn controllers_remember(world: &World) -> bool {
             {
                 is_stale = true;
             }
-            // A slow list hides no outcome, and is current when it arrives.
-            Fault::Requests { matching, effect: Effect::DelayRequest(_), .. }
-                if matching.verb == Some(Verb::List) => {}
+            _ if fault.is_slow_list() => {}
             // A new process lists, but a new leader has only its watches.
             Fault::Lag { of, by, .. } if matters(of) => is_stale |= by.0 >= TAKEOVER,
             Fault::Crash { of: Component::ControllerManager(_), .. } => has_restarted = true,
