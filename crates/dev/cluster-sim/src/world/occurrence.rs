@@ -48,7 +48,7 @@ pub struct Request {
     pub name: String,
 }
 
-/// The verb of a request, as in RBAC.
+/// The verb of a request, as in RBAC. Unlike the API server's, it is a closed set, so a script cannot misspell one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[allow(missing_docs, reason = "the verbs of Kubernetes")]
