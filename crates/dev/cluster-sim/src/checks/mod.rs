@@ -6,6 +6,8 @@
 mod check;
 pub mod liveness;
 pub mod resources;
+#[cfg(test)]
+mod scene;
 pub mod work;
 pub mod workloads;
 

@@ -1,67 +1,10 @@
 //! Hand-made clusters, each with and without a step that is due.
 
-use std::sync::Arc;
-
 use isopod_api::{Value, json};
 use isopod_fixtures::merged;
 
 use super::*;
-use crate::script::Setup;
-use crate::world::{Component, Request, Sender, Verb, Write};
-
-/// A check with its world.
-pub(in crate::checks) struct Bench<C> {
-    pub(in crate::checks) check: C,
-    pub(in crate::checks) world: World,
-}
-
-impl<C: Check + Default> Bench<C> {
-    pub(in crate::checks) fn with(objects: impl IntoIterator<Item = Value>) -> Self {
-        let mut world = World::new(Setup::default());
-        objects.into_iter().for_each(|object| world.objects.insert(object));
-        Self { check: C::default(), world }
-    }
-
-    pub(in crate::checks) fn after(&mut self, millis: u64, occurrence: &Occurrence) -> Verdict {
-        self.world.apply(self.world.now + Duration::from_millis(millis), occurrence);
-        self.check.observe(occurrence, &self.world)
-    }
-}
-
-pub(in crate::checks) fn object(kind: &str, name: &str, rest: &Value) -> Value {
-    let namespace = if kind == "Node" { "" } else { "d" };
-    merged(json!({"kind": kind, "metadata": {"name": name, "namespace": namespace, "uid": name}}), rest)
-}
-
-pub(in crate::checks) fn owned(kind: &str, name: &str, owner: &str, rest: &Value) -> Value {
-    let metadata = json!({"labels": {"app": "a"}, "ownerReferences": [{"uid": owner, "controller": true}]});
-    merged(object(kind, name, &json!({"metadata": metadata})), rest)
-}
-
-pub(in crate::checks) fn request(resource: &str) -> Arc<Request> {
-    let sender =
-        Sender { component: Component::ControllerManager(0), controller: Some("some-controller".into()) };
-    let (resource, namespace) = (resource.to_owned(), "d".to_owned());
-    Arc::new(Request {
-        sender,
-        verb: Verb::Create,
-        resource,
-        subresource: String::new(),
-        namespace,
-        name: String::new(),
-    })
-}
-
-pub(in crate::checks) fn creation(kind: &'static str, object: Value) -> Occurrence {
-    Occurrence::Write(Write {
-        revision: 1,
-        request: Some(request("things")),
-        kind,
-        resource: "things",
-        old: None,
-        new: Some(object),
-    })
-}
+pub(in crate::checks) use crate::checks::scene::{Scene as Bench, creation, object, owned, request};
 
 fn lease() -> Occurrence {
     creation("Lease", object("Lease", "l", &json!({})))

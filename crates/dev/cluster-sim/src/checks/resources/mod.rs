@@ -15,8 +15,6 @@ mod namespaces;
 mod nodes;
 mod promptness;
 mod quotas;
-#[cfg(test)]
-mod scene;
 mod scheduling;
 mod volumes;
 
@@ -26,6 +24,8 @@ use isopod_rules::pod::is_terminal;
 
 use self::promptness::Prompt;
 use super::Check;
+#[cfg(test)]
+use super::scene;
 use crate::world::{Component, World, Write, node_name};
 
 const PROMPT_NODES: &[&str] = &["cordon-matches-taint", "node-has-pod-cidr", "ready-node-is-untainted"];

@@ -25,7 +25,7 @@ pub(super) trait Rules: Default + Send + 'static {
     }
 }
 
-struct Checked<R>(R);
+pub(super) struct Checked<R>(pub(super) R);
 
 pub(super) fn check<R: Rules>() -> Box<dyn Check> {
     Box::new(Checked(R::default()))

@@ -1,17 +1,15 @@
-//! Feeds hand-made occurrences to the rules of one subject.
+//! Workloads for a [`Scene`], and a shorthand for a series of writes by one sender.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::{Value, json};
 use isopod_fixtures::merged;
 
-use super::rules::{Rules, check};
+use super::rules::{Checked, Rules};
 use crate::checks::Check;
-use crate::script::{Fault, Setup};
-use crate::world::{
-    Component, ContainerChange, Occurrence, Request, RunningContainer, Sender, Verb, World, Write, kind_of,
-};
+use crate::checks::scene::{self, Scene};
+use crate::script::Fault;
+use crate::world::{Component, Occurrence, Sender, kind_of};
 
 /// An object with the label `app=a`, whose UID is its name.
 pub(super) fn object(kind: &str, name: &str, patch: Value) -> Value {
@@ -39,8 +37,7 @@ pub(super) fn pod(name: &str, patch: Value) -> Value {
 }
 
 pub(super) struct Trial {
-    world: World,
-    check: Box<dyn Check>,
+    scene: Box<Scene<dyn Check>>,
     sender: Sender,
     subresource: &'static str,
 }
@@ -49,8 +46,8 @@ pub(super) struct Trial {
 impl Trial {
     /// A cluster in which a user created these objects a minute ago.
     pub(super) fn of<R: Rules>(objects: &[&Value]) -> Self {
-        let world = World::new(Setup::default());
-        let mut trial = Self { world, check: check::<R>(), sender: Component::User.into(), subresource: "" };
+        let scene = Box::new(Scene::new(Checked(R::default())));
+        let mut trial = Self { scene, sender: Component::User.into(), subresource: "" };
         for object in objects {
             assert_eq!(trial.put(object), "ok");
         }
@@ -59,8 +56,7 @@ impl Trial {
     }
 
     pub(super) fn by(&mut self, controller: &str) -> &mut Self {
-        self.sender =
-            Sender { component: Component::ControllerManager(0), controller: Some(controller.into()) };
+        self.sender = scene::controller(controller);
         self
     }
 
@@ -75,17 +71,17 @@ impl Trial {
     }
 
     pub(super) fn wait(&mut self, seconds: u64) -> &mut Self {
-        self.world.now += Duration::from_secs(seconds);
+        self.scene.world.now += Duration::from_secs(seconds);
         self
     }
 
     pub(super) fn begin(&mut self, fault: Fault) -> &mut Self {
-        self.occur(&Occurrence::FaultBegan(fault));
+        self.scene.begin(fault);
         self
     }
 
     pub(super) fn end(&mut self, fault: Fault) -> &mut Self {
-        self.occur(&Occurrence::FaultEnded(fault));
+        self.scene.record(&Occurrence::FaultEnded(fault));
         self
     }
 
@@ -94,7 +90,7 @@ impl Trial {
     }
 
     pub(super) fn patch(&mut self, object: &Value, patch: Value) -> String {
-        let current = self.world.objects.by_uid(object.metadata().uid()).unwrap();
+        let current = self.scene.world.objects.by_uid(object.metadata().uid()).unwrap();
         self.put(&merged(current.clone(), &patch))
     }
 
@@ -104,39 +100,16 @@ impl Trial {
 
     /// Starts or ends a container on `n0`.
     pub(super) fn container(&mut self, pod: &Value, name: &str, exit_code: Option<i32>) -> String {
-        let meta = pod.metadata();
-        let container = RunningContainer {
-            node: 0,
-            namespace: meta.namespace().into(),
-            pod: meta.name().into(),
-            pod_uid: meta.uid().into(),
-            name: name.into(),
-            id: String::new(),
-        };
-        self.occur(&Occurrence::Container(ContainerChange { container, exit_code }))
+        or_ok(self.scene.container(pod, name, exit_code))
     }
 
     fn write(&mut self, object: &Value, new: Option<Value>) -> String {
-        let old = self.world.objects.by_uid(object.metadata().uid()).cloned();
-        let verb = match (&old, &new) {
-            (None, _) => Verb::Create,
-            (_, None) => Verb::Delete,
-            _ => Verb::Update,
-        };
-        let request = Some(Arc::new(Request {
-            sender: self.sender.clone(),
-            verb,
-            resource: String::new(),
-            subresource: self.subresource.into(),
-            namespace: object.metadata().namespace().into(),
-            name: object.metadata().name().into(),
-        }));
+        let old = self.scene.world.objects.by_uid(object.metadata().uid()).cloned();
         let kind = kind_of(object).to_owned().leak();
-        self.occur(&Occurrence::Write(Write { revision: 0, request, kind, resource: "", old, new }))
+        or_ok(self.scene.change(self.sender.clone(), self.subresource, kind, old, new))
     }
+}
 
-    fn occur(&mut self, occurrence: &Occurrence) -> String {
-        self.world.apply(self.world.now, occurrence);
-        self.check.observe(occurrence, &self.world).map_or_else(|violation| violation.rule, |()| "ok".into())
-    }
+fn or_ok(rule: String) -> String {
+    if rule.is_empty() { "ok".into() } else { rule }
 }
