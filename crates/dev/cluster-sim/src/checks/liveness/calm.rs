@@ -134,7 +134,7 @@ mod tests {
     use isopod_api::json;
 
     use super::*;
-    use crate::checks::liveness::tests::{object, request};
+    use crate::checks::scene::{object, request};
     use crate::script::{Setup, Span};
 
     const MANAGER: Component = Component::ControllerManager(0);

@@ -23,7 +23,7 @@ mod replicaset;
 mod statefulset;
 
 #[cfg(test)]
-pub(super) mod tests;
+mod tests;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

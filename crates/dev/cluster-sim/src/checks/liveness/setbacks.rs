@@ -62,7 +62,7 @@ mod tests {
 
     use super::*;
     use crate::checks::liveness::report::Report;
-    use crate::checks::liveness::tests::{object, owned};
+    use crate::checks::scene::{object, owned};
     use crate::isolation::START;
 
     fn at(seconds: u64) -> Timestamp {

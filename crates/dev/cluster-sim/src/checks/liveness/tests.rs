@@ -4,7 +4,7 @@ use isopod_api::{Value, json};
 use isopod_fixtures::merged;
 
 use super::*;
-pub(in crate::checks) use crate::checks::scene::{Scene as Bench, creation, object, owned, request};
+use crate::checks::scene::{Scene, creation, object, owned, request};
 
 fn lease() -> Occurrence {
     creation("Lease", object("Lease", "l", &json!({})))
@@ -26,11 +26,11 @@ fn workload(kind: &str, spec: &Value) -> Value {
 }
 
 fn is_due(rule: &str, objects: impl IntoIterator<Item = Value>) -> bool {
-    let mut bench = Bench::<Liveness>::with(objects);
-    bench.world.now += Duration::from_secs(600);
-    bench
+    let mut scene = Scene::<Liveness>::with(objects);
+    scene.world.now += Duration::from_secs(600);
+    scene
         .check
-        .findings(&bench.world)
+        .findings(&scene.world)
         .iter()
         .any(|finding| finding.urgency == Urgency::Due && finding.violation.rule == rule)
 }
@@ -132,14 +132,14 @@ fn a_budget_counts_its_pods() {
 #[test]
 fn an_overdue_step_is_a_violation_before_a_resync_unless_its_controller_backs_off() {
     let fails_within_five_minutes = |refusals| {
-        let mut bench = Bench::<Liveness>::with([workload("ReplicaSet", &json!({}))]);
+        let mut scene = Scene::<Liveness>::with([workload("ReplicaSet", &json!({}))]);
         for _ in 0..refusals {
             assert_eq!(
-                bench.after(1, &Occurrence::Response { request: request("pods"), status: 403 }),
+                scene.after(1, &Occurrence::Response { request: request("pods"), status: 403 }),
                 Ok(())
             );
         }
-        (0..29).any(|_| bench.after(10_000, &lease()).is_err())
+        (0..29).any(|_| scene.after(10_000, &lease()).is_err())
     };
     assert!(fails_within_five_minutes(0));
     assert!(!fails_within_five_minutes(18));
@@ -149,9 +149,9 @@ fn an_overdue_step_is_a_violation_before_a_resync_unless_its_controller_backs_of
 fn only_a_restless_pod_may_be_written_for_ever() {
     let settles = |arguments: Value| {
         let pod = pod("a", "1", &json!({"nodeName": "n0", "containers": [{"name": "c", "args": arguments}]}));
-        let mut bench = Bench::<quiescence::Quiescence>::with([]);
-        (0..10).for_each(|_| assert_eq!(bench.after(60_000, &creation("Pod", pod.clone())), Ok(())));
-        bench.check.settled(&bench.world).is_ok()
+        let mut scene = Scene::<quiescence::Quiescence>::with([]);
+        (0..10).for_each(|_| assert_eq!(scene.after(60_000, &creation("Pod", pod.clone())), Ok(())));
+        scene.check.settled(&scene.world).is_ok()
     };
     assert!(settles(json!(["run-for=1s", "exit=1"])));
     assert!(!settles(json!([])));

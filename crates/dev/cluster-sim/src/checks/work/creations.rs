@@ -84,13 +84,13 @@ mod tests {
     use isopod_api::json;
 
     use super::*;
-    use crate::checks::liveness::tests::{Bench, creation, object, owned};
+    use crate::checks::scene::{Scene, creation, object, owned};
     use crate::script::Fault;
 
     fn broken_rule(kind: &str, pause_millis: fn(u32) -> u64) -> Option<String> {
-        let mut bench = Bench::<Creations>::with([object(kind, "w", &json!({}))]);
+        let mut scene = Scene::<Creations>::with([object(kind, "w", &json!({}))]);
         let pod = creation("Pod", owned("Pod", "w-0", "w", &json!({})));
-        (0..60).find_map(|turn| bench.after(pause_millis(turn), &pod).err()).map(|violation| violation.rule)
+        (0..60).find_map(|turn| scene.after(pause_millis(turn), &pod).err()).map(|violation| violation.rule)
     }
 
     #[test]
@@ -104,15 +104,15 @@ mod tests {
     fn an_owner_is_judged_by_its_largest_size_since_the_last_disturbance() {
         let set = |replicas: u32| object("ReplicaSet", "w", &json!({"spec": {"replicas": replicas}}));
         let pod = creation("Pod", owned("Pod", "p", "w", &json!({})));
-        let mut bench = Bench::<Creations>::with([set(5)]);
-        let accepted = |bench: &mut Bench<Creations>, most| {
-            (0..most).take_while(|_| bench.after(0, &pod).is_ok()).count()
+        let mut scene = Scene::<Creations>::with([set(5)]);
+        let accepted = |scene: &mut Scene<Creations>, most| {
+            (0..most).take_while(|_| scene.after(0, &pod).is_ok()).count()
         };
-        assert_eq!(accepted(&mut bench, 50), 50);
-        bench.world.objects.insert(set(1));
+        assert_eq!(accepted(&mut scene, 50), 50);
+        scene.world.objects.insert(set(1));
         // Five replicas may spend 80, and one 24.
-        assert_eq!(accepted(&mut bench, 100), 30);
-        assert!(bench.after(0, &Occurrence::FaultEnded(Fault::Snapshot)).is_ok());
-        assert_eq!(accepted(&mut bench, 100), 24);
+        assert_eq!(accepted(&mut scene, 100), 30);
+        assert!(scene.after(0, &Occurrence::FaultEnded(Fault::Snapshot)).is_ok());
+        assert_eq!(accepted(&mut scene, 100), 24);
     }
 }

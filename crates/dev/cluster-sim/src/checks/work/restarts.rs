@@ -30,7 +30,7 @@ impl Check for Restarts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checks::liveness::tests::Bench;
+    use crate::checks::scene::Scene;
     use crate::world::RunningContainer;
 
     #[test]
@@ -46,8 +46,8 @@ mod tests {
         };
         let start = Occurrence::Container(ContainerChange { container, exit_code: None });
         let passes = |pause_max: u64| {
-            let mut bench = Bench::<Restarts>::with([]);
-            (0..30).all(|turn| bench.after((5000_u64 << turn).min(pause_max), &start).is_ok())
+            let mut scene = Scene::<Restarts>::with([]);
+            (0..30).all(|turn| scene.after((5000_u64 << turn).min(pause_max), &start).is_ok())
         };
         assert!(passes(300_000));
         assert!(!passes(10_000));

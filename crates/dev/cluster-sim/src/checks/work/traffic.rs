@@ -135,12 +135,12 @@ mod tests {
     use isopod_api::json;
 
     use super::*;
-    use crate::checks::liveness::tests::{Bench, creation, object, request};
+    use crate::checks::scene::{Scene, creation, object, request};
 
     fn broken_rule(turn: &[Occurrence], pause_millis: fn(u32) -> u64) -> Option<String> {
-        let mut bench = Bench::<Traffic>::with([]);
+        let mut scene = Scene::<Traffic>::with([]);
         let broken = (0..300).find_map(|number| {
-            turn.iter().find_map(|occurrence| bench.after(pause_millis(number), occurrence).err())
+            turn.iter().find_map(|occurrence| scene.after(pause_millis(number), occurrence).err())
         });
         broken.map(|violation| violation.rule)
     }
