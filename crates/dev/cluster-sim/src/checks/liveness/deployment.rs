@@ -14,6 +14,7 @@ use super::{refusal, replicaset};
 use crate::world::World;
 
 const REVISION: &str = "deployment.kubernetes.io/revision";
+const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 
 struct Rollout<'w> {
     deployment: &'w Deployment,
@@ -38,6 +39,7 @@ pub(super) fn judge(deployment: &Deployment, world: &World, report: &mut Report<
     if rollout.sets.iter().any(|set| set.metadata().is_deleting()) {
         return;
     }
+    rollout.judge_scaling(report);
     if deployment.spec().paused() {
         rollout.judge_paused(world, report);
     } else if rollout.new.is_some() || !refusal::is_limited(deployment.namespace(), "replicasets", world) {
@@ -133,6 +135,17 @@ impl<'w> Rollout<'w> {
     fn awaits_old_pods(&self, world: &World) -> bool {
         !is_rolling(self.deployment)
             && !self.old.iter().flat_map(|set| owner::dependents::<Pod>(*set, world)).all(is_terminal)
+    }
+
+    /// Scaling ends when the ReplicaSet notes the Deployment's size. Until then, no rollout starts.
+    fn judge_scaling(&self, report: &mut Report<'_>) {
+        let active: Vec<_> = self.sets.iter().filter(|set| size(set) > 0).collect();
+        if let [only] = active[..]
+            && let Some(noted) = only.metadata().annotations().get(DESIRED)
+        {
+            let problem = format!("wants {}, but {} is scaled for {noted}", self.wanted, only.name());
+            report.require(noted == self.wanted.to_string(), "ends-scaling", problem);
+        }
     }
 
     /// A paused Deployment still scales.

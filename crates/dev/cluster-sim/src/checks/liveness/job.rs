@@ -12,6 +12,7 @@ use isopod_rules::pod::{is_ready, is_terminal, phase};
 use super::owner::{self, count};
 use super::refusal;
 use super::report::{Report, Urgency, after};
+use crate::checks::workloads::job_terms::meets_success_policy;
 pub(super) use crate::checks::workloads::job_terms::{condition, end};
 use crate::world::World;
 
@@ -134,6 +135,7 @@ fn judge_limits(job: &Job, pods: &[&Pod], report: &mut Report<'_>) {
     report.require(is_within, "max-failed-indexes", "is beyond maxFailedIndexes, but does not fail");
     let is_done = status.succeeded() + failed >= spec.completions().unwrap_or(1) && status.active() == 0;
     report.require(!is_done, "finishes", "has all its completions, but is not finished");
+    report.require(!meets_success_policy(job), "success-policy", "meets its success policy, but goes on");
 }
 
 fn judge_parallelism(job: &Job, active: i64, terminating: i64, world: &World, report: &mut Report<'_>) {

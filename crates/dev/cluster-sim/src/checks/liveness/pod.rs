@@ -18,7 +18,11 @@ use crate::world::{World, node_name};
 /// The kubelet's longest back-off before it restarts a container.
 const RESTART_SECONDS_MAX: i64 = 300;
 
+/// How long a pod stays marked for a disruption that does not happen.
+const DISRUPTION_SECONDS: i64 = 120;
+
 pub(super) fn judge(pod: &Pod, world: &World, report: &mut Report<'_>) {
+    judge_disruption(pod, report);
     if let Some(deadline) = pod.metadata().deletion_timestamp().get() {
         // A finalizer keeps the object, but not its containers.
         if pod.metadata().finalizers().is_empty() || outlook::occupies_node(pod) {
@@ -33,6 +37,16 @@ pub(super) fn judge(pod: &Pod, world: &World, report: &mut Report<'_>) {
         judge_scheduled(pod, node, world, report);
     } else {
         report.add(Urgency::Due, "collected-without-node", "is on a node that does not exist");
+    }
+}
+
+/// A mark that stayed would let a Job's failure policy take a later failure for a disruption.
+fn judge_disruption(pod: &Pod, report: &mut Report<'_>) {
+    let mark = condition(pod, "DisruptionTarget").unwrap_or_default();
+    let is_marked = mark.status() == "True" && mark.reason() != "TerminationByKubelet";
+    if is_marked && !is_terminal(pod) && !pod.metadata().is_deleting() {
+        let at = after(mark.last_transition_time().get().unwrap_or_default(), DISRUPTION_SECONDS);
+        report.due_at(at, "status-DisruptionTarget", "is still marked for a disruption");
     }
 }
 

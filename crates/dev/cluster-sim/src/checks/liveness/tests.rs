@@ -156,3 +156,33 @@ fn only_a_restless_pod_may_be_written_for_ever() {
     assert!(settles(json!(["run-for=1s", "exit=1"])));
     assert!(!settles(json!([])));
 }
+
+#[test]
+fn an_abandoned_disruption_is_reset_unless_it_is_the_kubelets() {
+    for (reason, expected) in [("PreemptionByScheduler", true), ("TerminationByKubelet", false)] {
+        let conditions = json!([{"type": "DisruptionTarget", "status": "True", "reason": reason}]);
+        let marked = object("Pod", "p", &json!({"status": {"conditions": conditions}}));
+        assert_eq!(is_due("pod-status-DisruptionTarget", [marked]), expected);
+    }
+}
+
+#[test]
+fn a_job_ends_when_it_meets_its_success_policy() {
+    let policy = json!({"rules": [{"succeededIndexes": "0,2"}]});
+    let job =
+        workload("Job", &json!({"completionMode": "Indexed", "completions": 4, "successPolicy": policy}));
+    for (done, expected) in [("0-1", false), ("0-2", true)] {
+        let job = merged(job.clone(), &json!({"status": {"completedIndexes": done}}));
+        assert_eq!(is_due("job-success-policy", [job]), expected);
+    }
+}
+
+#[test]
+fn the_only_active_replicaset_notes_the_size_of_its_deployment() {
+    for (noted, expected) in [("2", true), ("3", false)] {
+        let metadata = json!({"annotations": {"deployment.kubernetes.io/desired-replicas": noted}});
+        let set = owned("ReplicaSet", "r", "w", &json!({"metadata": metadata, "spec": {"replicas": 3}}));
+        let deployment = workload("Deployment", &json!({"replicas": 3}));
+        assert_eq!(is_due("deployment-ends-scaling", [deployment, set]), expected);
+    }
+}

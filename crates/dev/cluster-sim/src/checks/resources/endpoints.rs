@@ -3,6 +3,7 @@
 //! Both sides of a rule are sorted lines of text, so that a duplicate is a difference and a failure is readable. The
 //! Endpoints of a Service that has lost its selector stay as they are, and their mirror replaces its slices.
 
+mod details;
 mod writes;
 
 use std::collections::BTreeMap;
@@ -42,6 +43,7 @@ impl Check for ServiceEndpoints {
                     selected.filter(|pod| !is_terminal(pod) && !pod.status().pod_ip().is_empty()).collect();
                 slices_match(service, &pods, world)?;
                 endpoints_match(service, &pods, world)?;
+                details::judge(service, world)?;
             }
             mirror_matches(service, world)?;
             let has_own = slices_of(service, ENDPOINT_SLICE_CONTROLLER, world).any(|slice| {

@@ -1,4 +1,7 @@
-//! No creation takes the real usage above a ResourceQuota, and in the end its status is exact.
+//! No creation takes the real usage above a ResourceQuota, a recount is true to the recent past, and in the end
+//! the status is exact.
+
+use std::time::Duration;
 
 use isopod_api::Value;
 use isopod_api::kind::ApiObject;
@@ -42,6 +45,9 @@ impl Check for Quotas {
                 old.is_some_and(|old| old.spec() == new.spec() && old.status().hard() == new.status().hard());
             self.limited.note(new.uid(), !is_same, world);
             self.recounted.note(new.uid(), write.is_by(CONTROLLER), world);
+            if write.is_by(CONTROLLER) {
+                counts_pods_truly(new, world)?;
+            }
         }
         let Some(new) = write.new.as_ref().filter(|_| !write.is_routine()) else { return Ok(()) };
         // What precedes a quota is known by the time that the quota is.
@@ -102,6 +108,43 @@ impl Quotas {
         }
         Ok(())
     }
+}
+
+/// A recount takes each pod as it was at some time since the horizon.
+fn counts_pods_truly(quota: &ResourceQuota, world: &World) -> Verdict {
+    // The count of another kind can wait for discovery or for a new informer, while that of the pods ages.
+    let is_cached = |name| matches!(counted_kind(name), Some("Pod" | "Service" | "PersistentVolumeClaim"));
+    if !quota.spec().hard().keys().all(is_cached) {
+        return Ok(());
+    }
+    // Time only lowers a pod's usage. Deadlines are rounded to seconds.
+    let second = Duration::from_secs(1);
+    let (earliest, latest) = (world.horizon() - second, world.now + second);
+    let used = quota.status().used().quantities();
+    used.filter(|(name, _)| counted_kind(name) == Some("Pod")).try_for_each(|(name, reported)| {
+        let sum = |at: Timestamp, choose: fn(Quantity, Quantity) -> Quantity| {
+            world.history.of_kind("Pod").try_fold(Quantity::default(), |sum, versions| {
+                let mut chosen = None;
+                for version in versions {
+                    let amount = match &version.object {
+                        Some(pod)
+                            if pod.metadata().namespace() == quota.namespace()
+                                && is_in_scope(quota, pod)? =>
+                        {
+                            usage(name, pod, at)
+                        }
+                        _ => number(0),
+                    };
+                    chosen = Some(chosen.map_or(amount, |other| choose(other, amount)));
+                }
+                Some(Quantity::add(sum, chosen.unwrap_or_default()))
+            })
+        };
+        let Some((least, most)) = sum(latest, Ord::min).zip(sum(earliest, Ord::max)) else { return Ok(()) };
+        require((least..=most).contains(&reported), "quota-recount-is-true", || {
+            format!("{} gets {reported} of {name}, not {least} to {most}", describe(quota.json()))
+        })
+    })
 }
 
 /// The kind whose objects count towards a limit, for the limits that have a rule here.
@@ -234,5 +277,20 @@ mod tests {
         assert_eq!(scene.write(Component::User, "Pod", pod("b")), "quota-is-not-exceeded");
         scene.write(controller(CONTROLLER), "ResourceQuota", quota("0"));
         assert_eq!(scene.write(Component::User, "Pod", pod("c")), "");
+    }
+
+    #[test]
+    fn a_recount_may_miss_a_new_pod_and_leaves_out_a_stuck_one() {
+        let mut scene = Scene::new(Quotas::default());
+        let stuck = json!({"deletionTimestamp": "2020-01-01T00:00:00Z", "deletionGracePeriodSeconds": 30});
+        scene.put("Pod", pod("old"));
+        scene.put("Pod", pod("stuck").metadata(stuck));
+        scene.wait();
+        scene.put("Pod", pod("new"));
+        let verdicts = ["0", "1", "2", "3"].map(|used| {
+            let quota = namespaced("q").status(json!({"used": {"pods": used}}));
+            scene.write(controller(CONTROLLER), "ResourceQuota", quota)
+        });
+        assert_eq!(verdicts, ["quota-recount-is-true", "", "", "quota-recount-is-true"]);
     }
 }

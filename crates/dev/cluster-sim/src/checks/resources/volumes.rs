@@ -160,6 +160,12 @@ fn claim_settled(claim: &PersistentVolumeClaim, world: &World) -> Verdict {
     let volume = world.objects.get::<PersistentVolume>("", claim.spec().volume_name());
     let is_bound = volume.is_some_and(|volume| volume.spec().claim_ref().uid() == claim.uid());
     require(is_bound == (phase == ClaimPhase::Bound), "claim-phase-is-true", state)?;
+    if let Some(volume) = volume.filter(|_| is_bound) {
+        let (has, shown) = (volume.spec(), claim.status());
+        let is_shown = has.access_modes().as_slice() == shown.access_modes().as_slice()
+            && has.capacity().entry("storage").get() == shown.capacity().entry("storage").get();
+        require(is_shown, "claim-describes-its-volume", state)?;
+    }
     require(is_bound || !can_bind(claim, world), "claim-binds", state)
 }
 

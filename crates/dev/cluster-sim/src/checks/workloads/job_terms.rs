@@ -68,6 +68,17 @@ pub(super) fn completed_indexes(job: &Job) -> BTreeSet<i64> {
     indexes(job.status().completed_indexes())
 }
 
+/// Whether the completed indexes satisfy a rule of the success policy.
+pub(crate) fn meets_success_policy(job: &Job) -> bool {
+    let (done, completions) = (completed_indexes(job), job.spec().completions().unwrap_or(1));
+    job.spec().success_policy().rules().iter().any(|rule| {
+        let named = rule.succeeded_indexes().map_or_else(|| (0..completions).collect(), indexes);
+        let have = named.intersection(&done).count();
+        let needed = rule.succeeded_count().map_or(Ok(named.len()), usize::try_from);
+        have > 0 && needed.is_ok_and(|needed| have >= needed)
+    })
+}
+
 pub(super) fn failed_indexes(job: &Job) -> BTreeSet<i64> {
     indexes(job.status().failed_indexes().unwrap_or_default())
 }
