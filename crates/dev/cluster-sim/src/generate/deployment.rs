@@ -22,6 +22,8 @@ pub(super) const DEPLOYMENT: Profile = Profile {
         ("scale", 7, workload::scale),
         ("scale down and up", 1, workload::scale_down_and_up),
         ("scale in steps", 2, workload::scale_in_steps),
+        ("nudge a rollout", 2, workload::nudge_rollout),
+        ("scale both levels", 3, scale_both_levels),
         ("roll back by annotation", 1, |b, w| {
             let annotations =
                 json!({"deprecated.deployment.rollback.to": b.dice.pick(&["0", "0", "1", "9"])});
@@ -106,6 +108,24 @@ fn strategy(b: &Builder) -> Value {
         unavailable = json!("1%");
     }
     json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}})
+}
+
+/// Scales a Deployment and its ReplicaSets alike, as applying a saved namespace does. The controller then finds a part of
+/// its work done.
+fn scale_both_levels(b: &mut Builder, w: &mut Workload) {
+    if b.dice.chance(0.7) {
+        episodes::lag(b, "ReplicaSet", 3);
+    }
+    let patch = json!({"spec": {"replicas": replicas(b)}});
+    let sets = Action::merge(w.any(b, "ReplicaSet"), patch.clone());
+    b.act(if b.dice.chance(0.3) { sets.for_all() } else { sets });
+    b.act(Action::merge(w.target(), patch));
+    if b.dice.chance(0.6) {
+        workload::change_template(b, w);
+    }
+    if b.dice.chance(0.4) {
+        episodes::rest(b);
+    }
 }
 
 /// Pauses, changes something, and usually resumes.

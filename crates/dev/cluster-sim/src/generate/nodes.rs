@@ -3,7 +3,8 @@
 use serde_json::json;
 
 use super::builder::Builder;
-use super::placement::{TAINT, ZONE, label_node};
+use super::placement::{OTHER_TAINT, TAINT, ZONE, label_node, mixed_tolerations};
+use super::pods;
 use super::workload::{Move, Workload};
 use crate::actions::{Action, Propagation, TaintEffect};
 use crate::script::{Effect, Fault, RequestFilter, Span, Target};
@@ -34,6 +35,7 @@ pub(super) const MOVES: &[Move] = &[
         taint(b, w);
         b.act(Action::Untaint { node, key });
     }),
+    ("vary the taints", 3, vary_taints),
     ("move a node to another zone", 1, |b, _| {
         let node = b.any_node();
         let label = |zone: u8| {
@@ -107,7 +109,32 @@ fn taint(b: &mut Builder, _: &mut Workload) {
         ("NoSchedule", 3, TaintEffect::NoSchedule),
         ("PreferNoSchedule", 1, TaintEffect::PreferNoSchedule),
     ]);
-    let (node, key) = (b.any_node(), b.dice.pick(&[TAINT, TAINT, TAINT, "other"]).to_owned());
+    let (node, key) = (b.any_node(), b.dice.pick(&[TAINT, TAINT, TAINT, OTHER_TAINT]).to_owned());
     let taint = Action::Taint { node, key: key.clone(), value: b.dice.pick(&["", "x"]).to_owned(), effect };
     for_a_while(b, taint, Action::Untaint { node, key });
+}
+
+/// Taints come and go under pods that tolerate them differently, so that evictions are scheduled, moved and cancelled.
+fn vary_taints(b: &mut Builder, w: &mut Workload) {
+    let (node, keys) = (b.any_node(), [TAINT, OTHER_TAINT]);
+    for _ in 0..b.dice.between(2..=3) {
+        let spec = json!({"nodeName": node_name(node), "tolerations": mixed_tolerations(b)});
+        pods::guest(b, w, spec);
+    }
+    let mut is_set = [false; 2];
+    for turn in 0..b.dice.between(3..=4) {
+        b.wait_seconds(1..=3);
+        let which = if turn < keys.len() { turn } else { b.dice.between(0..=1) };
+        let key = keys[which].to_owned();
+        is_set[which] = !is_set[which];
+        b.act(if is_set[which] {
+            Action::Taint { node, key, value: String::new(), effect: TaintEffect::NoExecute }
+        } else {
+            Action::Untaint { node, key }
+        });
+    }
+    b.wait_seconds(8..=35);
+    for key in keys {
+        b.act(Action::Untaint { node, key: key.to_owned() });
+    }
 }

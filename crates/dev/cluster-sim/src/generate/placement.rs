@@ -11,6 +11,7 @@ use crate::world::node_name;
 
 /// The key of the taints that scripts set.
 pub(super) const TAINT: &str = "dedicated";
+pub(super) const OTHER_TAINT: &str = "other";
 pub(super) const ZONE: &str = "topology.kubernetes.io/zone";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
@@ -119,6 +120,20 @@ fn tolerations(b: &mut Builder, _: &Workload, spec: &mut Value) {
         [{"key": TAINT, "operator": "Exists", "effect": "NoSchedule"}],
         [for_a_while(TAINT)],
         [for_a_while(TAINT)],
+        mixed_tolerations(b),
         [for_a_while("node.kubernetes.io/unreachable"), for_a_while("node.kubernetes.io/not-ready")],
     ]));
+}
+
+/// Tolerates each of the scripts' taints for ever, for a while, or not at all.
+pub(super) fn mixed_tolerations(b: &Builder) -> Value {
+    let keys = [TAINT, OTHER_TAINT].into_iter().filter(|_| b.dice.chance(0.9));
+    keys.map(|key| {
+        let mut toleration = json!({"key": key, "operator": "Exists", "effect": "NoExecute"});
+        if b.dice.chance(0.55) {
+            toleration["tolerationSeconds"] = json!(b.dice.pick(&[5, 10, 10, 30]));
+        }
+        toleration
+    })
+    .collect()
 }

@@ -7,8 +7,8 @@ use super::workload::{self, Move, Profile, Workload};
 use super::{placement, template};
 use crate::actions::{Action, Propagation};
 use crate::program::MISSING_IMAGE;
-use crate::script::{Fault, Target};
-use crate::world::node_name;
+use crate::script::{Fault, Span, Target};
+use crate::world::{Component, node_name};
 
 /// The condition in the `readinessGates` of templates.
 pub(super) const READINESS_GATE: &str = "sim.example/ready";
@@ -68,6 +68,12 @@ pub(super) const MOVES: &[Move] = &[
     ("relabel a pod", 3, relabel),
     ("hold a pod", 3, hold),
     ("stray pod", 2, stray),
+    ("abandon a disruption", 1, |b, w| {
+        // A component marks its victim before it deletes it, and may die in between.
+        let condition =
+            json!({"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI"});
+        b.act(Action::subresource(w.any(b, "Pod"), "status", json!({"status": {"conditions": [condition]}})));
+    }),
     ("deletion cost", 1, |b, w| {
         let cost = json!({"controller.kubernetes.io/pod-deletion-cost": b.dice.pick(&["-5", "5"])});
         b.act(Action::merge(w.any(b, "Pod"), json!({"metadata": {"annotations": cost}})));
@@ -78,6 +84,7 @@ pub(super) const MOVES: &[Move] = &[
 const DAMAGES: &[Move] = &[
     ("end a pod", 4, end),
     ("hold a pod", 2, hold),
+    ("strand pods", 1, strand),
     ("break a pod's image", 2, |b, w| {
         let container = json!({"name": "main", "image": MISSING_IMAGE});
         b.act(Action::strategic(w.any(b, "Pod"), json!({"spec": {"containers": [container]}})));
@@ -164,6 +171,29 @@ fn hold(b: &mut Builder, w: &mut Workload) {
         b.pause();
         b.act(release("Pod"));
     }
+}
+
+/// Deletes pods while a node is silent. Unlike those that a finalizer holds, its pods outlast their grace period
+/// without ending.
+pub(super) fn strand(b: &mut Builder, w: &mut Workload) {
+    if !b.has_faults {
+        return hold(b, w);
+    }
+    let (of, lasts) = (Component::Kubelet(b.any_node()), Span::seconds(b.dice.pick(&[35, 35, 100])));
+    b.fault(Fault::Partition { of, lasts });
+    let (target, grace_period) = (w.any(b, "Pod"), Some(b.dice.between(1..=3)));
+    b.act(Action::Delete { target, policy: Propagation::Background, grace_period, all: b.dice.chance(0.7) });
+    b.wait_seconds(10..=15);
+}
+
+/// Creates a pod with these fields, which no workload selects.
+pub(super) fn guest(b: &mut Builder, w: &Workload, mut spec: Value) -> Target {
+    let name = format!("guest-{}", b.steps.len());
+    spec["containers"] = json!([{"name": "main", "image": "app"}]);
+    b.create("Pod", w.namespace, &name, json!({"metadata": {"labels": {"app": "guest"}}, "spec": spec}));
+    let guests = Target { labels: Some("app=guest".to_owned()), ..w.first("Pod") };
+    b.undo_later(Action::delete(guests, Propagation::Background).for_all());
+    Target::named("Pod", &name)
 }
 
 fn manifest(b: &mut Builder, w: &Workload, mut pod: Value) -> Value {

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::builder::{Builder, merged};
 use super::workload::{self, Move, Workload};
-use super::{nodes, template};
+use super::{nodes, pods, template};
 use crate::actions::{Action, Propagation};
 use crate::script::{Fault, Recovery, Span, Step, Target, Writes};
 use crate::world::Component;
@@ -13,8 +13,17 @@ const QUOTA: &str = "ResourceQuota";
 const LIMITS: &str = "LimitRange";
 const BUDGET: &str = "PodDisruptionBudget";
 
-pub(super) const QUOTA_MOVES: &[Move] =
-    &[("quota", 4, quota), ("limit range", 1, limit_range), ("compete for a quota", 2, compete)];
+pub(super) const QUOTA_MOVES: &[Move] = &[
+    ("quota", 16, quota),
+    ("limit range", 4, limit_range),
+    ("compete for a quota", 8, compete),
+    // A new or changed quota is counted from scratch.
+    ("count damaged pods", 3, |b, w| {
+        b.wait_for_pods();
+        b.dice.pick(&[pods::damage, pods::strand])(b, w);
+        quota(b, w);
+    }),
+];
 
 pub(super) const BUDGET_MOVES: &[Move] =
     &[("budget move", 1, |b, w| race(b, w, DISRUPTIONS, &["poddisruptionbudgets", "pods"]))];

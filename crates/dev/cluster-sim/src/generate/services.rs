@@ -137,6 +137,9 @@ fn ports(b: &Builder, has_node_ports: bool) -> Value {
     if has_node_ports && b.dice.uses("nodePort") {
         first["nodePort"] = json!(b.dice.pick(&[30000, 30000, 30001, 30011]));
     }
+    if b.dice.chance(0.25) {
+        first["appProtocol"] = json!(b.dice.pick(&["http", "kubernetes.io/h2c"]));
+    }
     let second = json!({"name": "dns", "port": 53, "protocol": b.dice.pick(&["TCP", "UDP"])});
     if b.dice.chance(0.3) { json!([first, second]) } else { json!([first]) }
 }

@@ -22,6 +22,7 @@ pub(super) const STATEFUL_SET: Profile = Profile {
         ("restart", 1, workload::restart),
         ("scale", 7, workload::scale),
         ("scale down and up", 3, workload::scale_down_and_up),
+        ("nudge a rollout", 2, workload::nudge_rollout),
         ("scale in steps", 1, workload::scale_in_steps),
         ("remove a pod's identity", 1, |b, w| {
             let labels = json!({"statefulset.kubernetes.io/pod-name": null});

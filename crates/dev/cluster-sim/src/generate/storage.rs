@@ -7,9 +7,11 @@ use super::placement::ZONE;
 use super::policies::race;
 use super::template::{mount, put};
 use super::workload::{self, Move, Workload};
+use super::{episodes, pods};
 use crate::actions::{Action, Propagation};
 use crate::nodes::{CLASS_IMMEDIATE, CLASS_ZONAL};
 use crate::script::Target;
+use crate::world::node_name;
 
 const CLAIM: &str = "PersistentVolumeClaim";
 const VOLUME: &str = "PersistentVolume";
@@ -35,6 +37,7 @@ pub(super) const MOVES: &[Move] = &[("storage move", 1, |b, w| {
 const CHANGES: &[Move] = &[
     ("restore a claim", 6, restore_claim),
     ("compete for a volume", 3, compete),
+    ("short-lived use", 3, use_briefly),
     ("claim without a class", 1, |b, w| {
         let name = format!("{}-plain-{}", w.name, b.steps.len());
         let mut spec = spec_of_class(b, "");
@@ -213,4 +216,25 @@ fn recreate_claim(b: &mut Builder, w: &mut Workload) {
     b.act(Action::delete(w.first("Pod"), Propagation::Background).for_all());
     b.wait_seconds(2..=25);
     ensure_claims(b, w);
+}
+
+/// A pod starts to use a claim, and one of the two goes while the controllers may not have heard of the other.
+fn use_briefly(b: &mut Builder, w: &mut Workload) {
+    let name = format!("{}-brief-{}", w.name, b.steps.len());
+    create_claim(b, w, &name);
+    b.short_pause();
+    if b.dice.chance(0.7) {
+        episodes::lag(b, b.dice.pick(&["Pod", "Pod", CLAIM, VOLUME]), 10);
+    }
+    let volume = json!({"name": "files", "persistentVolumeClaim": {"claimName": name}});
+    let node = b.dice.chance(0.3).then(|| node_name(b.any_node()));
+    let pod = pods::guest(b, w, json!({"nodeName": node, "volumes": [volume]}));
+    let mut both = [Target::named(CLAIM, &name), pod];
+    if b.dice.chance(0.3) {
+        both.reverse();
+    }
+    for target in both {
+        b.wait_seconds(1..=4);
+        b.delete(target, Propagation::Background);
+    }
 }

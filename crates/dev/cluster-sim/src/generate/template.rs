@@ -95,6 +95,11 @@ pub(super) fn base(b: &mut Builder, w: &Workload) -> Value {
     if b.dice.has("services") && b.dice.chance(0.7) {
         named_port(b, spec);
     }
+    // A StatefulSet names its pods itself.
+    if b.dice.has("services") && w.profile.kind != "StatefulSet" && b.dice.chance(0.3) {
+        spec["hostname"] = json!("host");
+        spec["subdomain"] = json!(w.name);
+    }
     if b.dice.has("storage") && (w.claims.is_empty() || b.dice.chance(0.2)) {
         storage::add_volume(b, w, spec);
     }

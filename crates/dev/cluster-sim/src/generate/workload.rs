@@ -194,6 +194,16 @@ pub(super) fn scale_in_steps(b: &mut Builder, w: &mut Workload) {
     }
 }
 
+/// Changes the size by one during a rollout, as an autoscaler does. It may be a size that the rollout has just reached.
+pub(super) fn nudge_rollout(b: &mut Builder, w: &mut Workload) {
+    let replicas = b.dice.between(2..=4);
+    b.patch_spec(w.target(), json!({"replicas": replicas}));
+    b.wait_seconds(2..=10);
+    change_template(b, w);
+    b.wait_for_writes();
+    b.patch_spec(w.target(), json!({"replicas": replicas + b.dice.pick(&[-1, -1, 1])}));
+}
+
 pub(super) fn scale_down_and_up(b: &mut Builder, w: &mut Workload) {
     b.patch_spec(w.target(), json!({"replicas": b.dice.between(0..=1)}));
     b.short_pause();
