@@ -2,7 +2,7 @@
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
-use isopod_api::view::core::{Node, PersistentVolume, PersistentVolumeClaim};
+use isopod_api::view::core::{Node, PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase};
 use isopod_rules::node_affinity::Term;
 
 /// The legacy PV annotation with comma-separated mount options. It overrides `spec.mountOptions`.
@@ -34,6 +34,12 @@ pub enum BindingError {
     /// The PVC may disappear at any moment, and its volume with it.
     #[error("PVC is being deleted")]
     ClaimDeleted,
+}
+
+/// Whether a PVC names its PV, but its phase has yet to follow. The scheduler does not wait for the phase.
+#[must_use]
+pub fn is_being_bound(claim: &PersistentVolumeClaim) -> bool {
+    !claim.spec().volume_name().is_empty() && claim.status().phase() == PersistentVolumeClaimPhase::Pending
 }
 
 /// Checks that a PV belongs to a PVC, and will while a pod uses it.

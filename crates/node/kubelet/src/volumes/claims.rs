@@ -1,14 +1,17 @@
 //! Sets up PVC-backed volumes: resolves the claim to its PersistentVolume, and that to a path on the node.
 
 use std::borrow::Cow;
+use std::time::Duration;
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase, PersistentVolumeMode, Pod,
 };
+use isopod_backoff::Exponential;
 use isopod_client::Api;
 use isopod_kubelet_core::{spec, volumes};
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::Context;
@@ -17,6 +20,11 @@ use super::local_mount::LocalMount;
 use super::operations::Plugin;
 use super::{Error, Location, SetupError, Volume, host, nfs};
 use crate::csi;
+
+/// How long the phase of a PVC may lag behind its spec before that is reported.
+const BINDING_TIME_MAX: Duration = Duration::from_secs(3);
+/// The pauses between reads of such a PVC. Its phase is usually the controller's next write.
+const BINDING_PAUSES: Exponential = Exponential::new(Duration::from_millis(10), Duration::from_millis(500));
 
 /// A pod's reference to a PVC.
 pub(super) struct Reference<'a> {
@@ -39,7 +47,7 @@ pub(super) async fn set_up(
 ) -> Result<Volume, SetupError> {
     let failed = |error| SetupError::of(r.volume, error);
     let unresolved = |error| SetupError::Unresolved { volume: r.volume.to_owned(), source: Box::new(error) };
-    let (claim, volume) = match find(cx, pod, r).await {
+    let (claim, volume) = match find(cx, pod, r, ending).await {
         Ok(found) => found,
         // The volume stays mounted whatever happens to its objects, or to the API server.
         Err(error) if r.again => {
@@ -134,12 +142,15 @@ async fn find(
     cx: &Context,
     pod: &Pod,
     r: &Reference<'_>,
+    ending: &CancellationToken,
 ) -> Result<(PersistentVolumeClaim, PersistentVolume), Error> {
     let namespace = pod.namespace();
     let name = &r.claim;
     let claims: Api<PersistentVolumeClaim> = Api::namespaced(cx.client.clone(), namespace);
     let failed = |source| Error::Claim { namespace: namespace.to_owned(), name: name.clone(), source };
-    let claim = claims.get(name).await.map_err(|e| failed(ClaimError::GetClaim(e.into())))?;
+    let claim = read_settled(|| claims.get(name), ending)
+        .await
+        .map_err(|e| failed(ClaimError::GetClaim(e.into())))?;
     if r.own && claim.controller_uid() != Some(pod.uid()) {
         let pod = pod.name().to_owned();
         return Err(Error::ClaimNotOwned { namespace: namespace.to_owned(), name: name.clone(), pod });
@@ -162,6 +173,25 @@ async fn find(
     Ok((claim, found.into_owned()))
 }
 
+/// Reads a PVC, and waits briefly for a binding in progress, which is a normal part of a pod's first start.
+async fn read_settled<E, F: Future<Output = Result<PersistentVolumeClaim, E>>>(
+    read: impl Fn() -> F,
+    ending: &CancellationToken,
+) -> Result<PersistentVolumeClaim, E> {
+    let deadline = Instant::now() + BINDING_TIME_MAX;
+    let mut pauses = 0;
+    loop {
+        let claim = read().await?;
+        if !volumes::is_being_bound(&claim)
+            || Instant::now() >= deadline
+            || ending.run_until_cancelled(sleep(BINDING_PAUSES.delay(pauses))).await.is_none()
+        {
+            return Ok(claim);
+        }
+        pauses += 1;
+    }
+}
+
 /// Checks that the volume mode matches its use in `volumeMounts` or `volumeDevices`.
 fn check_use(pod: &Pod, volume: &str, is_block: bool) -> Result<(), Error> {
     let containers = || spec::all(pod).map(|(_, c)| c);
@@ -174,5 +204,36 @@ fn check_use(pod: &Pod, volume: &str, is_block: bool) -> Result<(), Error> {
     match refused {
         true => Err(Error::VolumeMode { volume: volume.to_owned(), mode, field }),
         false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+
+    /// Whether the result is bound, and the virtual milliseconds until then, for a PVC that is bound after `lag` ms.
+    async fn settle(volume: &str, phase: &str, lag: u128, ending: &CancellationToken) -> (bool, u128) {
+        let began = Instant::now();
+        let read = || {
+            let phase = if began.elapsed().as_millis() < lag { phase } else { "Bound" };
+            let claim = json!({"spec": {"volumeName": volume}, "status": {"phase": phase}});
+            std::future::ready(Ok::<_, ()>(PersistentVolumeClaim::from_json(claim)))
+        };
+        let claim = read_settled(read, ending).await.unwrap();
+        (claim.status().phase() == PersistentVolumeClaimPhase::Bound, began.elapsed().as_millis())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_binding_in_progress_is_awaited_and_only_briefly() {
+        let ending = CancellationToken::new();
+        assert_eq!(settle("pv", "Pending", 0, &ending).await, (true, 0));
+        assert!(matches!(settle("pv", "Pending", 20, &ending).await, (true, 20..50)));
+        assert!(matches!(settle("pv", "Pending", 60_000, &ending).await, (false, 3000..3600)));
+        assert_eq!(settle("", "Pending", 20, &ending).await, (false, 0));
+        assert_eq!(settle("pv", "Lost", 20, &ending).await, (false, 0));
+        ending.cancel();
+        assert_eq!(settle("pv", "Pending", 20, &ending).await, (false, 0));
     }
 }
