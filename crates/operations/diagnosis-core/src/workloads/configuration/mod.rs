@@ -16,7 +16,8 @@ use crate::workloads::case::{Case, members};
 pub(super) fn explain(case: &Case) -> Option<Step> {
     let is_waiting = members(case.pod).any(|member| member.status.state().waiting().is_set());
     if !is_waiting && !case.pod.status().container_statuses().is_empty() {
-        return None;
+        // Ended containers stay `terminated` while the node cannot set their pod up again.
+        return not_created::check(case);
     }
     memory_unit::check(case).or_else(|| reference::check(case)).or_else(|| not_created::check(case))
 }

@@ -17,7 +17,8 @@ mod tests {
     use expect_test::expect;
     use isopod_api::json;
 
-    use crate::workloads::examples::{event, survey, waiting};
+    use crate::workloads::examples::{EARLIER, event, pod, survey, waiting};
+    use crate::world::NOW;
 
     #[test]
     fn failed_mount_is_quoted() {
@@ -30,5 +31,21 @@ mod tests {
               hint: correct the volume, or create what it refers to
         "#]]
         .assert_eq(&answer);
+    }
+
+    #[test]
+    fn failed_mount_explains_why_an_ended_container_is_not_restarted() {
+        let is_reported = |unready: &str, finished: Option<&str>, failed: &str| {
+            let ending = json!({"reason": "ContainerStatusUnknown", "exitCode": 137, "finishedAt": finished});
+            let mut pod = pod(json!({}), json!({"state": {"terminated": ending}}));
+            pod["status"]["conditions"] =
+                json!([{"type": "Ready", "status": "False", "lastTransitionTime": unready}]);
+            let mut event = event("web", "FailedMount", "path does not exist");
+            event["lastTimestamp"] = json!(failed);
+            survey([pod, event]).contains("problem MountFailed")
+        };
+        assert!(is_reported(EARLIER, None, NOW));
+        assert!(!is_reported(NOW, None, NOW), "a first attempt may fail");
+        assert!(!is_reported(EARLIER, Some(NOW), EARLIER), "the container has run since");
     }
 }

@@ -1,12 +1,16 @@
 //! Finds what the node reports it cannot create, and quotes the report if no other cause explains it.
 
 use isopod_api::view::View;
+use isopod_rules::pod::is_terminal;
 
 use super::{mount_failed, runs_as_root, sandbox_failed, wrong_architecture};
 use crate::Step;
 use crate::workloads::case::{Case, members};
-use crate::workloads::scope::seen;
+use crate::workloads::scope::{condition, seen};
 use crate::workloads::text::quote;
+
+/// Seconds in which a first attempt may fail, while the node's caches fill.
+const PATIENCE: i64 = 10;
 
 pub(super) fn check(case: &Case) -> Option<Step> {
     for member in members(case.pod) {
@@ -23,7 +27,7 @@ pub(super) fn check(case: &Case) -> Option<Step> {
             }
         }
     }
-    if members(case.pod).any(|member| !member.status.state().waiting().is_set()) {
+    if is_terminal(case.pod) || members(case.pod).any(|member| member.status.state().running().is_set()) {
         return None;
     }
     let event = case.event(|event| {
@@ -42,8 +46,9 @@ pub(super) fn check(case: &Case) -> Option<Step> {
             matches!(one.reason(), "Pulling" | "PullProgress" | "Pulled") && seen(one) >= seen(event)
         })
         .is_some();
-    // A first attempt may fail while the node's caches fill.
-    if has_gone_on || case.scope.age(case.pod.metadata().creation_timestamp()) < 10 {
+    let has_run_since =
+        members(case.pod).any(|member| member.status.state().terminated().finished_at().get() > seen(event));
+    if has_gone_on || has_run_since || seconds_down(case) < PATIENCE {
         return None;
     }
     Some(match event.reason() {
@@ -52,4 +57,12 @@ pub(super) fn check(case: &Case) -> Option<Step> {
         }
         _ => sandbox_failed::explain(case, event.message()),
     })
+}
+
+/// For how long the pod has been waiting for its start or, if a container has ended, for its restart.
+fn seconds_down(case: &Case) -> i64 {
+    let has_run = members(case.pod).any(|member| member.status.state().terminated().is_set());
+    let unready = condition(case.pod.json(), "Ready", "False").map(|ready| ready.last_transition_time());
+    let since = unready.filter(|time| has_run && time.is_set());
+    case.scope.age(since.unwrap_or(case.pod.metadata().creation_timestamp()))
 }
