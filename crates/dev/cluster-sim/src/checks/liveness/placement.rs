@@ -34,6 +34,7 @@ pub(super) fn node_to_preempt<'w>(pod: &Pod, world: &'w World) -> Option<&'w Nod
     let is_lower = |other: &Pod| priority(other) < priority(pod);
     if pod.spec().preemption_policy().text() == "Never"
         || placed.iter().any(|(other, _)| is_lower(other) && other.metadata().is_deleting())
+        || placed.iter().any(|(other, _)| is_lower(other) && has_taken_room(other, pod, world))
     {
         return None;
     }
@@ -44,6 +45,16 @@ pub(super) fn node_to_preempt<'w>(pod: &Pod, world: &'w World) -> Option<&'w Nod
             && has_affinity(pod, node, &rest, world)
             && has_room(pod, node, &rest, world)
     })
+}
+
+/// Whether a pod came to the preemptor's nominated node from a template that names the node. Such a replacement of a
+/// victim bypasses the scheduler, so it can take the room after every preemption.
+fn has_taken_room(pod: &Pod, preemptor: &Pod, world: &World) -> bool {
+    let node = preemptor.status().nominated_node_name();
+    let owner = pod.controller_uid().and_then(|uid| world.objects.by_uid(uid));
+    pod.spec().node_name() == node
+        && pod.metadata().creation_timestamp().get() >= preemptor.metadata().creation_timestamp().get()
+        && owner.is_some_and(|owner| owner["spec"]["template"]["spec"]["nodeName"].as_str() == Some(node))
 }
 
 /// Whether the requests in the pod's spec fit beside the node's other pods.

@@ -47,6 +47,17 @@ fn a_pod_is_scheduled_if_it_fits_or_can_preempt() {
 }
 
 #[test]
+fn preemption_is_in_vain_if_the_victims_template_names_the_node() {
+    for (named, is_wanted) in [("", true), ("n0", false)] {
+        let set = workload("ReplicaSet", &json!({"template": {"spec": {"nodeName": named}}}));
+        let victim = owned("Pod", "a", "w", &pod("a", "1", &json!({"nodeName": "n0"})));
+        let nominated = json!({"status": {"nominatedNodeName": "n0"}});
+        let preemptor = merged(pod("b", "2", &json!({"priority": 1})), &nominated);
+        assert_eq!(is_due("pod-preempts", [node(), set, victim, preemptor]), is_wanted);
+    }
+}
+
+#[test]
 fn a_pod_runs_unless_its_image_is_missing() {
     let cluster = |image: &str| {
         [node(), pod("a", "1", &json!({"nodeName": "n0", "containers": [{"name": "c", "image": image}]}))]
