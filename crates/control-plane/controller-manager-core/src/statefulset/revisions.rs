@@ -56,7 +56,9 @@ pub(super) fn find(
         let latest = all.iter().max_by_key(|revision| revision.revision());
         latest.filter(|latest| history::holds_after_defaulting(latest, spec.template()))
     });
-    let Some(update) = equal else {
+    // Another revision of the same template is no substitute for a deleted one, since the pods have its name.
+    let deleted = deleted_name(set, all, pods);
+    let Some(update) = equal.filter(|_| deleted.is_none()) else {
         if set.deleting() {
             // Its revisions are being orphaned or deleted; a new one would be left behind.
             return None;
@@ -67,7 +69,7 @@ pub(super) fn find(
         let mut new = history::make(set.as_ref(), spec.template(), highest + 1, collisions, HASH_LABEL);
         let mut collided = set.as_ref().clone();
         collided.status_mut().set(StatefulSetStatus::COLLISION_COUNT, collisions.unwrap_or(0) + 1);
-        if let Some(name) = deleted_name(set, all, pods).filter(|name| *name != new.name()) {
+        if let Some(name) = deleted.filter(|name| *name != new.name()) {
             new.metadata_mut().set(ObjectMeta::NAME, name);
             set_label(new.metadata_mut(), HASH_LABEL, name.rsplit('-').next().unwrap_or(name));
             // If the name is taken, the next pass must not try it again.

@@ -92,6 +92,16 @@ fn a_deleted_revision_returns_without_restarting_a_pod() {
 }
 
 #[test]
+fn a_deleted_revision_returns_although_another_has_the_same_template() {
+    let mut w = world(json!({}));
+    w.settle();
+    Arc::make_mut(&mut w.revisions[0]).metadata_mut().set(ObjectMeta::NAME, "db-twin");
+    w.log.clear();
+    w.check(expect![""]);
+    assert_eq!(w.revisions.len(), 2);
+}
+
+#[test]
 fn a_deleted_revision_of_another_hash_keeps_its_name_unless_the_spec_has_changed() {
     for (generation, restarts) in [(1, false), (2, true)] {
         let mut w = world(json!({}));
