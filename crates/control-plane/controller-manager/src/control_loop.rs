@@ -27,6 +27,7 @@ use crate::pacing::Pacing;
 pub(crate) use owners::owner_key;
 use owners::{Creators, observe};
 use shares::WorkerShares;
+pub(crate) use worker::Progress;
 use worker::{OnWrite, Work, Worker};
 
 type Wait = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -100,7 +101,7 @@ impl ControlLoop {
     }
 
     /// Sets a hook with which the controller tracks its own writes.
-    pub(crate) fn on_write(&mut self, hook: impl Fn(&Write, bool) + Send + Sync + 'static) {
+    pub(crate) fn on_write(&mut self, hook: impl Fn(&Write, Progress) + Send + Sync + 'static) {
         self.on_write = Some(Box::new(hook));
     }
 

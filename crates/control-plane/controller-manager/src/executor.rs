@@ -28,6 +28,10 @@ pub(crate) trait Observer: Sync {
     fn write_succeeded(&self, write: &Write, response: &Value);
     /// The action failed or was not attempted, so the cache will not show it.
     fn write_failed(&self, write: &Write);
+    /// The action failed with an error that it tolerates.
+    fn write_tolerated(&self, write: &Write) {
+        self.write_failed(write);
+    }
 }
 
 /// An observer that does nothing.
@@ -156,15 +160,14 @@ impl Executor {
                     let name = value.metadata().name();
                     action.on_ok.iter().for_each(|event| self.record(event, name, ""));
                 }
+                Err(error) if action.tolerate.accepts(error) => observer.write_tolerated(&action.write),
                 Err(error) => {
                     observer.write_failed(&action.write);
-                    if !action.tolerate.accepts(error) {
-                        good = false;
-                        debug!(%error, target = ?action.write.target(), "failed to write object");
-                        let events = action.events_of(error);
-                        events.iter().for_each(|event| self.record(event, "", &error.message));
-                        outcome.failures.push(error.clone());
-                    }
+                    good = false;
+                    debug!(%error, target = ?action.write.target(), "failed to write object");
+                    let events = action.events_of(error);
+                    events.iter().for_each(|event| self.record(event, "", &error.message));
+                    outcome.failures.push(error.clone());
                 }
             }
             outcome.results.push(result);

@@ -26,8 +26,19 @@ const UNSETTLED_RECHECK: Duration = own_writes::TIMEOUT.saturating_add(Duration:
 /// How often it is reconciled after that, while it waits for a later write.
 const OVERDUE_RECHECK: Duration = Duration::from_secs(30);
 
-/// Called before each write is sent (`true`), and when it failed (`false`).
-pub(super) type OnWrite = Box<dyn Fn(&Write, bool) + Send + Sync>;
+/// What has become of a write.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    /// It is about to be sent.
+    Planned,
+    /// It failed, or was not attempted.
+    Failed,
+    /// It failed with an error that its action tolerates.
+    Tolerated,
+}
+
+/// Called before each write is sent, and again unless it succeeds.
+pub(super) type OnWrite = Box<dyn Fn(&Write, Progress) + Send + Sync>;
 
 /// What a pass does.
 pub(super) enum Work {
@@ -154,7 +165,7 @@ struct Ledger<'a> {
 impl Observer for Ledger<'_> {
     fn starting(&self, plan: &Plan) {
         if let Some(hook) = &self.worker.on_write {
-            plan.actions().for_each(|action| hook(&action.write, true));
+            plan.actions().for_each(|action| hook(&action.write, Progress::Planned));
         }
         let (mut creations, mut deletions) = (0, Vec::new());
         for action in plan.actions().filter(|a| self.worker.owned.contains(&a.write.target().resource)) {
@@ -181,8 +192,19 @@ impl Observer for Ledger<'_> {
     }
 
     fn write_failed(&self, write: &Write) {
+        self.withdraw(write, Progress::Failed);
+    }
+
+    fn write_tolerated(&self, write: &Write) {
+        self.withdraw(write, Progress::Tolerated);
+    }
+}
+
+impl Ledger<'_> {
+    /// Stops expecting a write in the cache.
+    fn withdraw(&self, write: &Write, progress: Progress) {
         if let Some(hook) = &self.worker.on_write {
-            hook(write, false);
+            hook(write, progress);
         }
         if !self.worker.owned.contains(&write.target().resource) {
             return;

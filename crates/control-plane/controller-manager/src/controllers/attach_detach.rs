@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 
 use super::{BY_NODE, storage_protection};
 use crate::context::Context;
-use crate::control_loop::{ControlLoop, Running};
+use crate::control_loop::{ControlLoop, Progress, Running};
 
 /// Index of the pods with a volume that may need attaching, by their node.
 const WITH_VOLUMES: &str = "nodeOfVolumes";
@@ -227,9 +227,9 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         }
     });
     let shared_memory = memory.clone();
-    control.on_write(move |write, begins| {
+    control.on_write(move |write, progress| {
         if let Write::Create { target, .. } = write
-            && !begins
+            && progress != Progress::Planned
         {
             shared_memory.lock().settled(&target.name);
         }

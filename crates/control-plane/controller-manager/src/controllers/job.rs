@@ -18,7 +18,7 @@ use isopod_controller_manager_core::plan::{Plan, Resource, Write};
 use parking_lot::Mutex;
 
 use crate::context::Context;
-use crate::control_loop::{ControlLoop, Running, owner_key};
+use crate::control_loop::{ControlLoop, Progress, Running, owner_key};
 use crate::metrics;
 use crate::selectors::{candidates, index_owners, wake_adopters};
 
@@ -37,6 +37,28 @@ fn released_pod(write: &Write) -> Option<String> {
     let metadata = patch.metadata();
     let removed = &metadata.json()["$deleteFromPrimitiveList/finalizers"][0];
     (removed == TRACKING).then(|| metadata.uid().to_owned())
+}
+
+/// Keeps the UID of a pod in `released` while its finalizer is gone and the cache may still show it.
+fn record_release(
+    released: &Mutex<HashSet<String>>,
+    write: &Write,
+    progress: Progress,
+    cached: impl FnOnce() -> Option<Arc<Pod>>,
+) {
+    let Some(uid) = released_pod(write) else { return };
+    let mut all = released.lock();
+    let is_released = match progress {
+        Progress::Planned => true,
+        Progress::Failed => false,
+        // The pod is gone, so it is counted as after a success. Only an event from the cache removes the entry.
+        Progress::Tolerated => cached().is_some_and(|pod| pod.uid() == uid && is_tracked(&pod)),
+    };
+    if is_released {
+        all.insert(uid);
+    } else {
+        all.remove(&uid);
+    }
 }
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
@@ -59,15 +81,11 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
             seen.lock().remove(pod.uid());
         }
     });
-    let ledger = released.clone();
-    control.on_write(move |write, sent| {
-        if let Some(uid) = released_pod(write) {
-            if sent {
-                ledger.lock().insert(uid)
-            } else {
-                ledger.lock().remove(&uid)
-            };
-        }
+    let (ledger, cache) = (released.clone(), pods.store());
+    control.on_write(move |write, progress| {
+        let target = write.target();
+        let cached = || cache.find(target.namespace.as_deref().unwrap_or_default(), &target.name);
+        record_release(&ledger, write, progress, cached);
     });
     let orphans = register_orphans(context);
     let (jobs, pods, context) = (jobs.store(), pods.store(), context.clone());
@@ -131,4 +149,30 @@ fn register_orphans(context: &Context) -> Running {
     });
     let pods = pods.store();
     control.run(move |key, _| pods.get(key).map_or_else(Plan::nothing, |pod| decide(&pod)))
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+
+    #[test]
+    fn a_pod_that_is_gone_stays_released_while_the_cache_shows_it() {
+        let metadata = json!({"namespace": "d", "name": "p", "uid": "u", "finalizers": [TRACKING]});
+        let pod = Arc::new(Pod::from_json(json!({"metadata": metadata})));
+        let plan = release_orphan(&pod, None);
+        let write = &plan.actions().next().unwrap().write;
+        for (progress, is_cached, stays) in [
+            (Progress::Tolerated, true, true),
+            (Progress::Tolerated, false, false),
+            (Progress::Failed, true, false),
+        ] {
+            let released: Mutex<HashSet<String>> = Mutex::default();
+            for progress in [Progress::Planned, progress] {
+                record_release(&released, write, progress, || is_cached.then(|| pod.clone()));
+            }
+            assert_eq!(released.lock().contains("u"), stays);
+        }
+    }
 }
