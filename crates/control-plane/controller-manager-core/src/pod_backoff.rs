@@ -5,13 +5,16 @@
 //! wait: a pod that is deleted, drained or preempted, or that fails after it has run, is replaced at once.
 //!
 //! Failures are recorded from the changes of pods, because a removed pod may be gone before the next pass.
+//!
+//! A wait must not outlast its cause, so a [`Relief`] on the node of a failed pod starts a round early. Early rounds have
+//! a budget, because a busy node never stops changing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::kind::ApiObject;
-use isopod_api::view::core::{Pod, PodCondition, PodPhase};
+use isopod_api::view::core::{Node, Pod, PodCondition, PodPhase};
 use isopod_backoff::Exponential;
 use jiff::Timestamp;
 
@@ -25,6 +28,11 @@ const FREE_ROUNDS: u32 = 3;
 const DELAYS: Exponential = Exponential::new(Duration::from_secs(1), Duration::from_secs(5 * 60));
 /// The rounds are forgotten after this long without another.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(10 * 60);
+/// The time from a relief to its early round, in which the kubelet and the other controllers learn of it too.
+const RELIEF_SECONDS: i64 = 1;
+/// The budget of early rounds, and the time in which it regains one.
+const EARLY_ROUNDS: i64 = 5;
+const REFILL_SECONDS: i64 = 60;
 /// A pod that lasts this long has run.
 const RUN_SECONDS: i64 = 10;
 /// The same for a pod without containers. It is longer than the garbage collector's wait for a missing node.
@@ -33,6 +41,37 @@ const START_SECONDS: i64 = 120;
 /// Names the place of a pod in its owner. Each place has its own back-off.
 pub type SlotOf = fn(&Pod) -> &str;
 
+/// A change on a node that may remove the reason why pods end there.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Relief {
+    /// A pod has released its resources and ports.
+    Room,
+    /// The node has appeared, or admits other pods.
+    Node,
+}
+
+impl Relief {
+    /// The relief from a change of any pod. `new` is absent if the pod is gone.
+    pub fn of_pod(old: &Pod, new: Option<&Pod>) -> Option<Self> {
+        let has_left = new.is_none_or(|new| pods::is_terminal(new) && !pods::is_terminal(old));
+        (has_left && !is_rejected(new.unwrap_or(old))).then_some(Self::Room)
+    }
+
+    /// The relief from a change of a node. `old` is absent if the node is new.
+    pub fn of_node(old: Option<&Node>, new: &Node) -> Option<Self> {
+        fn true_conditions(node: &Node) -> impl Iterator<Item = &str> {
+            node.status().conditions().iter().filter(|it| it.status() == "True").map(|it| it.type_())
+        }
+        let has_changed = old.is_none_or(|old| {
+            old.labels() != new.labels()
+                || old.spec().taints() != new.spec().taints()
+                || old.status().allocatable() != new.status().allocatable()
+                || !true_conditions(old).eq(true_conditions(new))
+        });
+        has_changed.then_some(Self::Node)
+    }
+}
+
 /// The back-off of one owner.
 #[derive(Debug)]
 pub struct PodBackoff {
@@ -40,6 +79,8 @@ pub struct PodBackoff {
     /// The owner's UID and generation in the last pass.
     spec: Option<(String, i64)>,
     slots: BTreeMap<String, Slot>,
+    /// By node, the slots whose pods have ended there, and whether the last one lacked room.
+    nodes: BTreeMap<String, BTreeMap<String, bool>>,
 }
 
 #[derive(Debug, Default)]
@@ -51,12 +92,36 @@ struct Slot {
     failed: BTreeSet<String>,
     /// Why the last of them failed, until an event has reported it.
     cause: Option<String>,
+    /// When a relief asks for an early round.
+    early: Option<Timestamp>,
+    /// When the budget of early rounds is full again.
+    refilled: Timestamp,
 }
 
 impl Slot {
     fn count_round(&mut self, at: Timestamp) {
         let earlier = if until(at, self.replaced) < FORGOTTEN_AFTER { self.rounds } else { 0 };
         (self.rounds, self.replaced) = (earlier.saturating_add(1), at);
+    }
+
+    /// Starts a round if one is due, and otherwise returns the time until then. An early round leaves the delay as it is.
+    fn start_round(&mut self, delay: Duration, now: Timestamp) -> Option<Duration> {
+        let regular = delay.saturating_sub(until(now, self.replaced));
+        let affordable = plus_seconds(self.refilled, (1 - EARLY_ROUNDS) * REFILL_SECONDS);
+        let left = self.early.map_or(regular, |at| until(at.max(affordable), now).min(regular));
+        if !left.is_zero() {
+            return Some(left);
+        }
+        if regular.is_zero() {
+            self.count_round(now);
+        } else {
+            self.replaced = now;
+            self.refilled = plus_seconds(self.refilled.max(now), REFILL_SECONDS);
+        }
+        self.early = self.early.filter(|at| *at > now);
+        self.failed.clear();
+        self.cause = None;
+        None
     }
 }
 
@@ -68,6 +133,8 @@ pub type HeldPods = BTreeMap<String, BTreeSet<String>>;
 pub struct Decision {
     /// For the controller's view.
     pub held: HeldPods,
+    /// The nodes whose reliefs have ceased to matter to the owner.
+    pub forgotten_nodes: Vec<String>,
     event: Option<Event>,
     next_round: Option<Duration>,
 }
@@ -86,7 +153,7 @@ impl Decision {
 impl PodBackoff {
     /// A back-off without failures.
     pub fn new(slot_of: SlotOf) -> Self {
-        Self { slot_of, spec: None, slots: BTreeMap::new() }
+        Self { slot_of, spec: None, slots: BTreeMap::new(), nodes: BTreeMap::new() }
     }
 
     /// Whether a change of a pod can matter to [`Self::observe`].
@@ -103,10 +170,33 @@ impl PodBackoff {
                 slot.failed.remove(new.uid());
             }
         } else if pods::is_active(old) && !pods::is_active(new) && is_young(new, now) {
+            let slots = self.nodes.entry(pods::node(new).to_owned()).or_default();
+            slots.insert(slot.to_owned(), lacked_room(new));
             let slot = self.slots.entry(slot.to_owned()).or_default();
             slot.failed.insert(new.uid().to_owned());
             slot.cause = Some(format!("pod {} ended: {}", new.name(), cause(new)));
         }
+    }
+
+    /// Whether reliefs on this node matter, until a [`Decision`] forgets it.
+    pub fn follows(&self, node: &str) -> bool {
+        self.nodes.contains_key(node)
+    }
+
+    /// Records a relief, and returns whether the owner needs a pass. It also counts for a pod whose failure is yet to be
+    /// reported.
+    pub fn relieve(&mut self, node: &str, relief: Relief, now: Timestamp) -> bool {
+        let mut needs_pass = false;
+        for (name, lacked_room) in self.nodes.get(node).into_iter().flatten() {
+            if (relief == Relief::Node || *lacked_room)
+                && let Some(slot) = self.slots.get_mut(name)
+                && slot.early.is_none()
+            {
+                slot.early = Some(plus_seconds(now, RELIEF_SECONDS));
+                needs_pass |= !slot.failed.is_empty();
+            }
+        }
+        needs_pass
     }
 
     /// Starts the rounds that are due, and holds the other failed pods. A change of the owner's spec ends the back-off.
@@ -120,6 +210,13 @@ impl PodBackoff {
         }
         self.slots.retain(|_, slot| !slot.failed.is_empty() || until(now, slot.replaced) < FORGOTTEN_AFTER);
         let mut decision = Decision::default();
+        self.nodes.retain(|node, slots| {
+            slots.retain(|name, _| self.slots.contains_key(name));
+            if slots.is_empty() {
+                decision.forgotten_nodes.push(node.clone());
+            }
+            !slots.is_empty()
+        });
         if self.slots.is_empty() {
             return decision;
         }
@@ -133,13 +230,7 @@ impl PodBackoff {
         }
         for (name, slot) in self.slots.iter_mut().filter(|(_, slot)| !slot.failed.is_empty()) {
             let delay = slot.rounds.checked_sub(FREE_ROUNDS).map_or(Duration::ZERO, |n| DELAYS.delay(n));
-            let left = delay.saturating_sub(until(now, slot.replaced));
-            if left.is_zero() {
-                slot.count_round(now);
-                slot.failed.clear();
-                slot.cause = None;
-                continue;
-            }
+            let Some(left) = slot.start_round(delay, now) else { continue };
             decision.held.insert(name.clone(), slot.failed.clone());
             decision.next_round = Some(decision.next_round.map_or(left, |other| other.min(left)));
             if let Some(cause) = slot.cause.take() {
@@ -167,7 +258,18 @@ impl PodBackoff {
 
 /// Whether a pod failed before a kubelet admitted it, so that it has no logs.
 pub(crate) fn is_rejected(pod: &Pod) -> bool {
-    pods::phase(pod) == PodPhase::Failed && pod.status().container_statuses().is_empty()
+    // A kubelet that restarts adds container statuses to the pods that it had rejected.
+    let has_no_container = || pods::container_statuses(pod).all(|status| status.container_id().is_empty());
+    pods::phase(pod) == PodPhase::Failed
+        && (pod.status().container_statuses().is_empty()
+            || (pod.status().message().starts_with("Pod was rejected") && has_no_container()))
+}
+
+/// Whether a pod was rejected because other pods hold what it needs.
+fn lacked_room(pod: &Pod) -> bool {
+    let reason = pod.status().reason();
+    reason.starts_with("OutOf")
+        || matches!(reason, "NodePorts" | "UnexpectedAdmissionError" | "VolumeAttachmentLimitExceeded")
 }
 
 /// The condition of a pod that a taint or the garbage collector removes.
@@ -210,7 +312,7 @@ mod tests {
     }
 
     fn rejected() -> Value {
-        json!({"status": {"phase": "Failed", "message": "no room"}})
+        json!({"spec": {"nodeName": "n"}, "status": {"phase": "Failed", "reason": "OutOfcpu", "message": "no room"}})
     }
 
     fn deleted(reason: &str) -> Value {
@@ -273,6 +375,70 @@ mod tests {
         let mut backoff = holding();
         backoff.observe(&pod(66, &rejected()), &pod(66, &deleted("")), at(90));
         assert!(backoff.decide(&*owner(1), &[], at(90)).held.is_empty());
+    }
+
+    #[test]
+    fn a_relief_on_the_node_of_the_failed_pod_ends_the_wait() {
+        let mut backoff = holding();
+        assert!(!backoff.relieve("other", Relief::Node, at(80)));
+        assert!(backoff.relieve("n", Relief::Room, at(80)));
+        assert_eq!(backoff.decide(&*owner(1), &[], at(80)).next_round, Some(Duration::from_secs(1)));
+        assert!(backoff.decide(&*owner(1), &[], at(81)).held.is_empty());
+        // Room does not help this pod, and the delay is still the same.
+        backoff.observe(
+            &pod(81, &json!({})),
+            &pod(81, &json!({"spec": {"nodeName": "n"}, "status": {"phase": "Failed"}})),
+            at(81),
+        );
+        assert!(!backoff.relieve("n", Relief::Room, at(81)));
+        assert_eq!(backoff.decide(&*owner(1), &[], at(81)).next_round, Some(Duration::from_secs(64)));
+        assert!(backoff.relieve("n", Relief::Node, at(82)));
+        assert_eq!(backoff.decide(&*owner(2), &[], at(82)).forgotten_nodes, ["n"]);
+    }
+
+    #[test]
+    fn endless_reliefs_cause_a_round_a_minute() {
+        let (mut backoff, mut rounds) = (holding(), Vec::new());
+        for second in 70..300 {
+            if backoff.decide(&*owner(1), &[], at(second)).held.is_empty() {
+                rounds.push(second);
+                // The relief overtakes the report of the failure.
+                backoff.relieve("n", Relief::Room, at(second));
+                backoff.observe(&pod(second, &json!({})), &pod(second, &rejected()), at(second));
+            }
+        }
+        assert_eq!(rounds, [130, 131, 132, 133, 134, 135, 191, 251]);
+    }
+
+    #[test]
+    fn only_an_admitted_pod_that_leaves_and_a_real_change_of_a_node_are_reliefs() {
+        let (running, refused) = (pod(0, &json!({})), pod(0, &rejected()));
+        let ended = pod(0, &json!({"status": {"phase": "Succeeded"}}));
+        assert_eq!(Relief::of_pod(&running, Some(&ended)), Some(Relief::Room));
+        assert_eq!(Relief::of_pod(&running, None), Some(Relief::Room));
+        assert_eq!(Relief::of_pod(&ended, Some(&ended)), None);
+        assert_eq!(Relief::of_pod(&running, Some(&refused)), None);
+        assert_eq!(Relief::of_pod(&refused, None), None);
+        let node = |status: &str, beat: i64| -> Node {
+            let condition =
+                json!({"type": "DiskPressure", "status": status, "lastHeartbeatTime": at(beat).to_string()});
+            isopod_fixtures::named("n").status(json!({"conditions": [condition]})).build()
+        };
+        assert_eq!(Relief::of_node(None, &node("True", 0)), Some(Relief::Node));
+        assert_eq!(Relief::of_node(Some(&node("True", 0)), &node("False", 1)), Some(Relief::Node));
+        assert_eq!(Relief::of_node(Some(&node("True", 0)), &node("True", 1)), None);
+    }
+
+    #[test]
+    fn a_pod_stays_rejected_when_it_gains_container_statuses() {
+        let failed = |message: &str| {
+            pod(
+                0,
+                &json!({"status": {"phase": "Failed", "message": message, "containerStatuses": [{"name": "c"}]}}),
+            )
+        };
+        assert!(is_rejected(&failed("Pod was rejected: no room")));
+        assert!(!is_rejected(&failed("The node was low on memory")));
     }
 
     #[test]

@@ -1,14 +1,14 @@
 //! Until when an owner may wait before it replaces pods that ended at once.
 //!
 //! The delay at most doubles with each such pod, up to five minutes. After it the owner must try again, so it recovers
-//! once the cause is gone.
+//! once the cause is gone. A change on the pod's node that may remove the cause cuts the delay short.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use isopod_api::kind::ApiObject;
-use isopod_api::view::core::Pod;
-use isopod_rules::pod::condition;
+use isopod_api::view::core::{Node, Pod};
+use isopod_rules::pod::{condition, is_terminal};
 use jiff::Timestamp;
 
 use super::owner::is_active;
@@ -20,13 +20,35 @@ const DELAY_MAX: Duration = Duration::from_secs(5 * 60);
 /// A pod that ends later than this has not ended at once.
 const AGE_MAX: Duration = Duration::from_secs(125);
 
-/// The number of pods that ended at once and the time of the last, by the UID of their owner.
+/// The longest wait after a change on the node: an owner that has spent its early retries gets one a minute.
+const RELIEVED_MAX: Duration = Duration::from_secs(61);
+
+/// The number of pods that ended at once and the wait for each of their nodes, by the UID of their owner.
 #[derive(Default)]
-pub(super) struct Setbacks(BTreeMap<String, (u32, Timestamp)>);
+pub(super) struct Setbacks(BTreeMap<String, (u32, BTreeMap<String, Wait>)>);
+
+struct Wait {
+    end: Timestamp,
+    /// Whether every pod of this wait lacked resources or ports.
+    is_for_room: bool,
+}
 
 impl Setbacks {
     pub(super) fn observe(&mut self, write: &Write, now: Timestamp) {
+        if let Some((old, Some(new))) = write.of::<Node>()
+            && old.is_none_or(|old| {
+                old.metadata().labels() != new.metadata().labels()
+                    || old.spec().taints() != new.spec().taints()
+            })
+        {
+            self.shorten(new.name(), now, |_| true);
+        }
         let Some((Some(old), Some(new))) = write.of::<Pod>() else { return };
+        let node = new.spec().node_name();
+        let has_run = || new.status().container_statuses().iter().any(|it| !it.container_id().is_empty());
+        if !is_terminal(old) && is_terminal(new) && has_run() {
+            self.shorten(node, now, |wait| wait.is_for_room);
+        }
         if !is_active(old) || is_active(new) {
             return;
         }
@@ -37,20 +59,32 @@ impl Setbacks {
             && is_young
             && (is_removed || !new.metadata().is_deleting())
         {
-            let (count, last) = self.0.entry(owner.to_owned()).or_default();
-            (*count, *last) = (*count + 1, now);
+            let (count, waits) = self.0.entry(owner.to_owned()).or_default();
+            *count += 1;
+            let end = now + Duration::from_secs(1 << (*count).min(9)).min(DELAY_MAX);
+            let reason = new.status().reason();
+            let is_for_room = (reason.starts_with("OutOf") || reason == "NodePorts")
+                && waits.get(node).is_none_or(|wait| wait.is_for_room || wait.end < now);
+            waits.insert(node.to_owned(), Wait { end, is_for_room });
+        }
+    }
+
+    fn shorten(&mut self, node: &str, now: Timestamp, is_relieved: impl Fn(&Wait) -> bool) {
+        let waits = self.0.values_mut().filter_map(|(_, waits)| waits.get_mut(node));
+        for wait in waits.filter(|wait| is_relieved(wait)) {
+            wait.end = wait.end.min(now + RELIEVED_MAX);
         }
     }
 
     /// Lets the steps of an owner wait for its back-off. Its status must stay true, but it may not learn of a refusal.
     pub(super) fn excuse(&self, finding: &mut Finding, now: Timestamp) {
-        let Some((count, last)) = self.0.get(finding.object.metadata().uid()) else { return };
-        let delay = Duration::from_secs(1 << (*count).min(9)).min(DELAY_MAX);
+        let Some((_, waits)) = self.0.get(finding.object.metadata().uid()) else { return };
+        let Some(end) = waits.values().map(|wait| wait.end).max() else { return };
         let rule = &finding.violation.rule;
         let is_step = !rule.contains("-status-") || rule.ends_with("ReplicaFailure");
         // A Job has a back-off and rules of its own.
-        if is_step && now < *last + delay && kind_of(&finding.object) != "Job" {
-            finding.urgency = Urgency::Timer(*last + delay);
+        if is_step && now < end && kind_of(&finding.object) != "Job" {
+            finding.urgency = Urgency::Timer(end);
         }
     }
 }
@@ -96,6 +130,19 @@ mod tests {
             let setbacks = setbacks(count, 0, &failure());
             assert_eq!(urgency(&setbacks, "ReplicaSet", "scales-up", delay - 1), Urgency::Timer(at(delay)));
             assert_eq!(urgency(&setbacks, "ReplicaSet", "scales-up", delay), Urgency::Due);
+        }
+    }
+
+    #[test]
+    fn only_the_node_of_the_pods_shortens_the_delay() {
+        for (node, end) in [("n", 71), ("other", 300)] {
+            let mut setbacks = setbacks(40, 0, &merged(failure(), &json!({"spec": {"nodeName": "n"}})));
+            let new = Some(object("Node", node, &json!({})));
+            setbacks.observe(
+                &Write { revision: 2, request: None, kind: "Node", resource: "nodes", old: None, new },
+                at(10),
+            );
+            assert_eq!(urgency(&setbacks, "ReplicaSet", "scales-up", 10), Urgency::Timer(at(end)));
         }
     }
 

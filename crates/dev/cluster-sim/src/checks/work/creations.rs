@@ -11,7 +11,7 @@ use crate::checks::liveness::outlook::is_evicted_in_time;
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Occurrence, World, describe, kind_of};
 
-/// How often each replica may be created in quick succession: a rollout, and a whole back-off.
+/// How often each replica may be created in quick succession: a rollout, and a whole back-off with its early retries.
 const BURST_PER_REPLICA: f64 = 14.0;
 const BURST_BASE: f64 = 10.0;
 

@@ -117,8 +117,10 @@ fn explain(scope: &Scope, subject: &Subject, wait: &Wait) -> Step {
         "pods end at once, and are replaced after a back-off of {seconds}s: pod {name} {end}: {reason}"
     );
     let retry = match pod.filter(|pod| !pod.metadata().deletion_timestamp().is_set()) {
-        Some(_) => format!("a new template or `kubectl -n {} delete pod {name}`", subject.namespace),
-        None => "a new template".to_owned(),
+        Some(_) => {
+            format!("fixing the node, a new template or `kubectl -n {} delete pod {name}`", subject.namespace)
+        }
+        None => "fixing the node or a new template".to_owned(),
     };
     let step = Step::problem(BACK_OFF, subject.clone(), message)
         .with_hint(format!("{advice}; {retry} ends the wait"));
@@ -187,7 +189,7 @@ mod tests {
             let failed = pod(kind, "Failed", "SysctlForbidden");
             expect![[r#"
                 problem ReplacementBackOff: pods end at once, and are replaced after a back-off of 64s: pod web-0 was rejected by its node: forbidden sysctl
-                  hint: correct that in the pod template, or on the node; a new template or `kubectl -n shop delete pod web-0` ends the wait
+                  hint: correct that in the pod template, or on the node; fixing the node, a new template or `kubectl -n shop delete pod web-0` ends the wait
             "#]]
             .assert_eq(&survey([workload(kind, status), failed, back_off("web", REJECTED)]));
         }
@@ -198,7 +200,7 @@ mod tests {
         let (set, failed) = (workload("ReplicaSet", json!({})), pod("ReplicaSet", "Failed", "Evicted"));
         expect![[r#"
             problem ReplacementBackOff: pods end at once, and are replaced after a back-off of 64s: pod web-0 was evicted: Low on memory
-              hint: raise the pod's requests and limits for that resource, or free it on the node; a new template or `kubectl -n shop delete pod web-0` ends the wait
+              hint: raise the pod's requests and limits for that resource, or free it on the node; fixing the node, a new template or `kubectl -n shop delete pod web-0` ends the wait
         "#]]
         .assert_eq(&survey([set, failed, back_off("web", "Low on memory.")]));
     }
@@ -211,7 +213,7 @@ mod tests {
         expect![[r#"
             ok: Deployment shop/web exists
             problem ReplacementBackOff: pods end at once, and are replaced after a back-off of 64s: pod web-0 was evicted: Taint manager: deleting due to NoExecute taint
-              hint: add a toleration to the pod template, correct or remove its `nodeName`, or remove the taint; a new template ends the wait
+              hint: add a toleration to the pod template, correct or remove its `nodeName`, or remove the taint; fixing the node or a new template ends the wait
         "#]]
         .assert_eq(&answer);
         assert_eq!(survey(objects), answer.split_once('\n').unwrap().1);
