@@ -343,6 +343,18 @@ impl Queue {
         }
         self.refused(uid, plugins, now);
     }
+    /// Retries a pod that waits for an event after its backoff instead, since its rejection could not be reported.
+    pub fn unreported(&mut self, uid: &str, now: Instant) {
+        if self.waiting.contains(uid)
+            && let Some(mut entry) = self.take_out(uid)
+        {
+            // After an error, a pod is not taken early.
+            entry.errors += 1;
+            entry.place = SubQueue::Backoff(now + self.backoff.after(entry.rejections));
+            self.count_arrival(&entry.place, Trigger::ATTEMPT_FAILURE);
+            self.put(entry);
+        }
+    }
     /// Moves pods whose wait has expired, and returns when the next one expires.
     pub fn tick(&mut self, now: Instant) -> Option<Instant> {
         while let Some(((at, uid), ())) = self.timers.first_key_value() {
@@ -418,6 +430,22 @@ mod tests {
         assert_eq!(popped(&mut queue).as_deref(), Some("a"));
         assert_eq!(popped(&mut queue).as_deref(), Some("c"));
         assert_eq!(popped(&mut queue), None);
+    }
+
+    #[test]
+    fn an_unreported_rejection_is_retried_after_the_backoff() {
+        let mut queue = Queue::new(Backoff::default());
+        queue.set(pod("a", 0, &[]), true, at(0));
+        queue.pop();
+        queue.unreported("a", at(0));
+        assert_eq!(queue.tick(at(0)), None, "an attempt in progress is left alone");
+        for (now, next) in [(0, 1), (1, 3), (3, 7)] {
+            queue.refused("a", vec!["NodeResourcesFit"], at(now));
+            queue.unreported("a", at(now));
+            assert_eq!((queue.tick(at(now)), popped(&mut queue)), (Some(at(next)), None));
+            queue.tick(at(next));
+            assert_eq!(popped(&mut queue).as_deref(), Some("a"));
+        }
     }
 
     #[test]

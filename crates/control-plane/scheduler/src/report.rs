@@ -113,7 +113,12 @@ impl Scheduler {
                 status[PodStatus::NOMINATED_NODE_NAME.name()] =
                     Some(node).filter(|node| !node.is_empty()).into();
             }
-            self.patch_status(pod, status).await;
+            if let Err(error) = self.write_status(pod, status).await {
+                debug!(namespace = pod.namespace(), name = pod.name(), %error, "failed to report a waiting pod");
+                if may_pass(&error) {
+                    self.observe(|state, now| state.unreported(&pod.uid, now));
+                }
+            }
         }
         // Emit the event last: clients that wait for it read the condition next.
         let object = object_reference(pod.pod.as_ref());
@@ -153,6 +158,11 @@ impl Scheduler {
             debug!(namespace = pod.namespace(), name = pod.name(), %error, "failed to update pod status");
         }
     }
+}
+
+/// Whether the same request may succeed later.
+fn may_pass(error: &kube::Error) -> bool {
+    !matches!(error, kube::Error::Api(status) if matches!(status.code, 400 | 403 | 404 | 422))
 }
 
 fn has_condition(pod: &Pod, reason: &str, message: &str) -> bool {

@@ -195,6 +195,11 @@ impl State {
         }
     }
 
+    /// Requeues a pod whose condition could not be written, so that its next attempt writes it.
+    pub(crate) fn unreported(&mut self, uid: &str, now: Duration) {
+        self.queue.unreported(uid, now);
+    }
+
     /// Starts a pod's PreBind step, during which it can be [cancelled](State::cancel).
     pub(crate) fn begin_pre_bind(&mut self, uid: &str) {
         let cancelled = (!self.assumed.contains(uid)).then_some(Cancelled::PodGone);
