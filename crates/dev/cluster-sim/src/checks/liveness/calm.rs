@@ -39,11 +39,33 @@ fn loses_event(fault: &Fault, write: &Write) -> bool {
         && resource.as_ref().is_none_or(|resource| resource == write.resource)
 }
 
+/// The UIDs of the objects that controllers have created since the cluster was last free of faults.
+#[derive(Default)]
+pub(in crate::checks) struct Unconfirmed(BTreeSet<String>);
+
+impl Unconfirmed {
+    /// A cache never shows an object that comes and goes while its events are lost. As upstream, the creator then waits
+    /// until its expectation expires. Returns that time if the write removes such an object.
+    pub(in crate::checks) fn follow(&mut self, write: &Write, world: &World) -> Option<Timestamp> {
+        let meta = write.object().metadata();
+        if world.faults.is_empty() {
+            self.0.clear();
+        } else if write.old.is_none() && write.sender().is_some_and(|sender| sender.controller.is_some()) {
+            self.0.insert(meta.uid().to_owned());
+        } else if write.new.is_none()
+            && self.0.remove(meta.uid())
+            && world.faults.iter().any(|fault| loses_event(fault, write))
+        {
+            return Some(world.now + EXPECTATION_TIMEOUT);
+        }
+        None
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Calm {
     disturbed: Timestamp,
-    /// The UIDs of the objects that controllers have created since the cluster was last free of faults.
-    unconfirmed: BTreeSet<String>,
+    unconfirmed: Unconfirmed,
     /// The failures in a row, by sender, resource, namespace and name.
     failures: BTreeMap<(Sender, String, String, String), u32>,
     /// When the last retry of a refused request is due, by namespace. The empty one stands for all.
@@ -56,7 +78,11 @@ impl Calm {
             self.disturbed = world.now;
         }
         match occurrence {
-            Occurrence::Write(write) if !write.is_routine() => self.follow_creation(write, world),
+            Occurrence::Write(write) if !write.is_routine() => {
+                if let Some(until) = self.unconfirmed.follow(write, world) {
+                    self.expect_retry(write.object().metadata().namespace(), until);
+                }
+            }
             Occurrence::Response { request, status } if request.sender.controller.is_some() => {
                 self.count(request, *status, world.now);
             }
@@ -70,22 +96,6 @@ impl Calm {
                 self.expect_retry("", world.now + back_off(*count))
             }
             _ => {}
-        }
-    }
-
-    /// A cache never shows an object that comes and goes while its events are lost. As upstream, the creator then waits
-    /// until its expectation expires.
-    fn follow_creation(&mut self, write: &Write, world: &World) {
-        let meta = write.object().metadata();
-        if world.faults.is_empty() {
-            self.unconfirmed.clear();
-        } else if write.old.is_none() && write.sender().is_some_and(|sender| sender.controller.is_some()) {
-            self.unconfirmed.insert(meta.uid().to_owned());
-        } else if write.new.is_none()
-            && self.unconfirmed.remove(meta.uid())
-            && world.faults.iter().any(|fault| loses_event(fault, write))
-        {
-            self.expect_retry(meta.namespace(), world.now + EXPECTATION_TIMEOUT);
         }
     }
 

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use isopod_api::Value;
 use isopod_api::view::View;
-use isopod_api::view::core::{Node, NodeCondition, Pod, PodSpec};
+use isopod_api::view::core::{Node, NodeCondition, Pod, PodSpec, Service};
 use isopod_api::view::meta::ObjectMeta;
+use isopod_rules::load_balancer::is_local;
 use jiff::Timestamp;
 
 use super::calm::{RETRY_MAX, is_disturbance};
@@ -51,6 +52,7 @@ impl Quiescence {
             | "PodDisruptionBudget"
             | "ResourceQuota"
             | "PersistentVolumeClaim" => self.restless.get(namespace).is_some_and(is_recent),
+            "Service" if moves_local_addresses(write) => self.restless.get(namespace).is_some_and(is_recent),
             "Node" if is_heartbeat(write) => true,
             // Nodes list their volumes, and the reason why a pod is pending counts the other pods.
             "Node" | "PersistentVolume" | "VolumeAttachment" => self.restless.values().any(is_recent),
@@ -91,6 +93,12 @@ impl Check for Quiescence {
             None => format!("the cluster was disturbed at {start}"),
         })
     }
+}
+
+/// With `externalTrafficPolicy: Local`, a load balancer has the addresses of the nodes with ready pods.
+fn moves_local_addresses(write: &Write) -> bool {
+    let (Some(old), Some(new)) = (&write.old, &write.new) else { return false };
+    is_local(Service::of(new)) && old["status"]["loadBalancer"] != new["status"]["loadBalancer"]
 }
 
 fn is_heartbeat(write: &Write) -> bool {
@@ -161,6 +169,7 @@ mod tests {
     use isopod_api::json;
 
     use super::*;
+    use crate::checks::scene::object;
 
     #[test]
     fn only_a_partition_keeps_a_revision_whose_pods_are_rejected() {
@@ -176,6 +185,19 @@ mod tests {
             let revision =
                 json!({"metadata": {"name": "old"}, "data": {"spec": {"template": {"spec": spec}}}});
             assert_eq!(keeps_rejected(&set, &revision), wanted, "{partition} {current} {node}");
+        }
+    }
+
+    #[test]
+    fn only_the_addresses_of_a_local_service_follow_its_pods() {
+        for (policy, ip, wanted) in [("Local", "b", true), ("Local", "a", false), ("Cluster", "b", false)] {
+            let [old, new] = ["a", ip].map(|ip| {
+                let rest = json!({"spec": {"externalTrafficPolicy": policy},
+                    "status": {"loadBalancer": {"ingress": [{"ip": ip}]}}});
+                Some(object("Service", "s", &rest))
+            });
+            let write = Write { revision: 1, request: None, kind: "Service", resource: "services", old, new };
+            assert_eq!(moves_local_addresses(&write), wanted, "{policy} {ip}");
         }
     }
 }
