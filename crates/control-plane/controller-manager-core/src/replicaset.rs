@@ -392,6 +392,17 @@ mod tests {
     }
 
     #[test]
+    fn held_pods_cost_no_running_pod_after_a_scale_down() {
+        for (replicas, deletions) in [(3, 0), (2, 0), (1, 1)] {
+            let held = HeldPods::from([(String::new(), ["x", "y", "z"].map(str::to_owned).into())]);
+            let pods = vec![pod("a", Some("u1"), "web", true), pod("b", Some("u1"), "web", true)];
+            let view = View { pods, held, settled: true, ..View::default() };
+            let plan = reconcile(&set(replicas), view, Timestamp::UNIX_EPOCH);
+            assert_eq!(plan.actions().count(), deletions, "{replicas}");
+        }
+    }
+
+    #[test]
     fn a_terminating_pod_is_not_released() {
         let mut stray = pod("stray", Some("u1"), "other", true);
         Arc::make_mut(&mut stray).metadata_mut().set(ObjectMeta::DELETION_TIMESTAMP, Timestamp::UNIX_EPOCH);

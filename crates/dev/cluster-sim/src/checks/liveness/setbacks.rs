@@ -1,7 +1,8 @@
 //! Until when an owner may wait before it replaces pods that ended at once.
 //!
 //! The delay at most doubles with each such pod, up to five minutes. After it the owner must try again, so it recovers
-//! once the cause is gone. A change on the pod's node that may remove the cause cuts the delay short.
+//! once the cause is gone. A change on the pod's node that may remove the cause cuts the delay short, and a new
+//! template ends it. A scale-down does neither.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,6 +36,12 @@ struct Wait {
 
 impl Setbacks {
     pub(super) fn observe(&mut self, write: &Write, now: Timestamp) {
+        if let (Some(old), Some(new)) = (&write.old, &write.new)
+            && let Some((_, waits)) = self.0.get_mut(new.metadata().uid())
+            && old["spec"]["template"] != new["spec"]["template"]
+        {
+            waits.clear();
+        }
         if let Some((old, Some(new))) = write.of::<Node>()
             && old.is_none_or(|old| {
                 old.metadata().labels() != new.metadata().labels()
@@ -143,6 +150,20 @@ mod tests {
                 at(10),
             );
             assert_eq!(urgency(&setbacks, "ReplicaSet", "scales-up", 10), Urgency::Timer(at(end)));
+        }
+    }
+
+    #[test]
+    fn a_new_template_ends_the_delay_and_a_scale_down_does_not() {
+        let template = json!({"template": {"spec": {"nodeName": "other"}}});
+        for (spec, wanted) in [(template, Urgency::Due), (json!({"replicas": 1}), Urgency::Timer(at(300)))] {
+            let mut setbacks = setbacks(40, 0, &failure());
+            let set = object("ReplicaSet", "w", &json!({"spec": {"replicas": 2}}));
+            let (old, new) = (Some(set.clone()), Some(merged(set, &json!({"spec": spec}))));
+            let write =
+                Write { revision: 2, request: None, kind: "ReplicaSet", resource: "replicasets", old, new };
+            setbacks.observe(&write, at(10));
+            assert_eq!(urgency(&setbacks, "ReplicaSet", "scales-up", 10), wanted);
         }
     }
 
