@@ -100,7 +100,14 @@ fn allowed(step: Step, now: &Situation, earlier: &[Step]) -> bool {
     {
         return false;
     }
+    let is_partitioned = now.workload.fixed["updateStrategy"]["rollingUpdate"]["partition"]
+        .as_i64()
+        .is_some_and(|partition| partition > 0);
+    let is_updated = earlier.iter().rev().take_while(|step| **step != Step::Create).any(updates);
     match step {
+        // A deliberate difference: upstream completes a partitioned update when the StatefulSet has no replicas.
+        Step::Scale(0) if is_partitioned && is_updated => false,
+        Step::Update(_) if is_partitioned && now.workload.replicas == 0 => false,
         Step::Update(template) if template == now.workload.template => false,
         Step::Scale(replicas) if replicas == now.workload.replicas => false,
         // A Job's template is immutable. Of the pods of several templates, a ReplicaSet scales down by UID.

@@ -276,9 +276,13 @@ impl<'a> Pass<'a> {
     /// When all pods are of the update revision and available, that is the current one.
     fn complete_rollout(&mut self) {
         let can_complete = self.is_rolling() || ON_DELETE_UPDATES_COMPLETE.is_on();
-        let status = &mut self.status;
         let all = self.spec.replicas().unwrap_or(1);
+        // The pods below a partition must return with the current revision when the set is scaled up again.
+        let is_held =
+            all == 0 && self.is_rolling() && self.partition().is_some_and(|partition| partition > 0);
+        let status = &mut self.status;
         if can_complete
+            && !is_held
             && status.updated_replicas() == status.replicas()
             && status.available_replicas() == status.replicas()
             && status.replicas() == all

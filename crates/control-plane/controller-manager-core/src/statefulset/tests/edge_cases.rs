@@ -136,6 +136,19 @@ fn an_update_completes_only_after_min_ready_seconds() {
 }
 
 #[test]
+fn an_update_completes_without_replicas_only_if_it_has_no_partition() {
+    for (partition, is_done) in [(0, true), (1, false)] {
+        let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"partition": partition}});
+        let mut w = world(json!({"replicas": 2, "updateStrategy": strategy}));
+        w.settle();
+        w.set.spec_mut().set(StatefulSetSpec::REPLICAS, 0_i64);
+        w.update("v2");
+        w.settle();
+        assert_eq!(w.set.status().current_revision() == w.set.status().update_revision(), is_done);
+    }
+}
+
+#[test]
 fn pvcs_get_an_owner_only_up_to_an_unready_pod() {
     let mut w = with_claims("Retain", "Retain");
     w.make_unready("db-1");

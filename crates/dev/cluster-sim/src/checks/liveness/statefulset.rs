@@ -130,7 +130,10 @@ impl<'w> Members<'w> {
             "does not name a newest revision with its template",
         );
         let counts = [status.replicas(), status.available_replicas(), updated];
-        if self.is_rolling() && counts == [spec.replicas().unwrap_or(1); 3] {
+        // Without replicas, nothing has passed the partition.
+        let is_held = spec.replicas() == Some(0)
+            && spec.update_strategy().rolling_update().partition().unwrap_or(0) > 0;
+        if self.is_rolling() && !is_held && counts == [spec.replicas().unwrap_or(1); 3] {
             report.status("currentRevision", status.current_revision(), status.update_revision());
         }
         for pod in pods.iter().filter(|pod| is_right && has(pod, status.update_revision())) {

@@ -58,6 +58,12 @@ fn completion(write: &Write, sight: Sight<'_>, old: &StatefulSet, new: &Stateful
     if was == is || !has_revision(sight, new, was) {
         return Ok(());
     }
+    let strategy = new.spec().update_strategy();
+    let is_partitioned = strategy.type_() != StatefulSetUpdateStrategyType::OnDelete
+        && strategy.rolling_update().partition().unwrap_or(0) > 0;
+    insist(write, !is_partitioned || !ordinals(new).is_empty(), "statefulset-completes-early", || {
+        format!("it has no replicas, and its partition keeps the revision {was}")
+    })?;
     let pods = sight.forgetful().all::<Pod>();
     let down = pods.fewest(|pod| owns(new, pod) && !serves(pod, new.spec().min_ready_seconds(), sight.now()));
     insist(write, down == 0, "statefulset-completes-early", || format!("{down} pods are unavailable"))?;
