@@ -4,6 +4,7 @@
 //! deletions (`View::settled`); the status is always updated.
 //! Matches upstream's replica_set.go: burst of 500, slow start, deletion order, status and ReplicaFailure.
 //! Unlike upstream, it backs off from pods that end at once, and deletes all but the newest of those that were rejected.
+//! It also updates ReplicaFailure when the cause changes.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,7 +19,7 @@ use jiff::Timestamp;
 
 use crate::claim::claim;
 use crate::labels;
-use crate::meta::Meta;
+use crate::meta::{Meta, plus_seconds};
 use crate::plan::{Action, Object, Plan, Step};
 use crate::pod_backoff::{HeldPods, is_rejected};
 use crate::pods;
@@ -27,6 +28,13 @@ use crate::pods;
 pub const BURST_REPLICAS: usize = 500;
 /// How many rejected pods stay for diagnosis, besides those that wait for their replacement.
 const REJECTED_KEPT: usize = 10;
+/// How long a reported failure stays before another replaces it. Each status write causes a retry, so a message that
+/// is never the same, such as a webhook's with a request ID, would otherwise cause a loop.
+const FAILURE_KEPT_SECONDS: i64 = 10;
+/// A generated name has at most so many characters of its prefix.
+const NAME_PREFIX_MAX: usize = 58;
+/// The random characters at the end of a generated name.
+const NAME_SUFFIX_LEN: usize = 5;
 
 /// An owner of identical pods: a ReplicaSet or a ReplicationController.
 pub trait Replicated: Object + Send + Sync + 'static {
@@ -194,6 +202,25 @@ fn prune<O: Replicated>(owner: &O, mut ended: Vec<Arc<Pod>>, held: &HeldPods) ->
     (!all.is_empty()).then_some(Step::All(all))
 }
 
+/// Whether a failure replaces the reported one. The random names of the owner's pods are no difference.
+fn is_outdated(
+    reported: &ReplicaSetCondition,
+    owner: &str,
+    reason: &str,
+    message: &str,
+    now: Timestamp,
+) -> bool {
+    let prefix: String = owner.chars().chain(['-']).take(NAME_PREFIX_MAX).collect();
+    let without_names = |message: &str| -> String {
+        let mut parts = message.split(prefix.as_str());
+        let first = parts.next().unwrap_or_default();
+        first.chars().chain(parts.flat_map(|part| part.chars().skip(NAME_SUFFIX_LEN))).collect()
+    };
+    let since = reported.last_transition_time().get();
+    since.is_none_or(|since| plus_seconds(since, FAILURE_KEPT_SECONDS) <= now)
+        && (reported.reason() != reason || without_names(reported.message()) != without_names(message))
+}
+
 /// The status update, if the status changed.
 fn report<O: Replicated>(
     owner: &O,
@@ -208,18 +235,23 @@ fn report<O: Replicated>(
         i64::try_from(active.iter().filter(|pod| test(pod)).count()).unwrap_or(i64::MAX)
     };
     let mut conditions = old.conditions().to_vec();
-    let present = conditions.iter().any(|condition| condition.type_() == "ReplicaFailure");
-    match failure {
-        Some((reason, message)) if !present => conditions.push(
+    conditions.retain(|condition| {
+        condition.type_() != "ReplicaFailure"
+            || failure
+                .as_ref()
+                .is_some_and(|(reason, message)| !is_outdated(condition, owner.name(), reason, message, now))
+    });
+    if let Some((reason, message)) = failure
+        && !conditions.iter().any(|condition| condition.type_() == "ReplicaFailure")
+    {
+        conditions.push(
             ReplicaSetCondition::default()
                 .with(ReplicaSetCondition::TYPE, "ReplicaFailure")
                 .with(ReplicaSetCondition::STATUS, "True")
                 .with(ReplicaSetCondition::REASON, reason)
                 .with(ReplicaSetCondition::MESSAGE, message)
                 .with(ReplicaSetCondition::LAST_TRANSITION_TIME, now),
-        ),
-        None if present => conditions.retain(|condition| condition.type_() != "ReplicaFailure"),
-        _ => {}
+        );
     }
     let counts_terminating = O::COUNTS_TERMINATING && Gate::DeploymentReplicaSetTerminatingReplicas.is_on();
     let new = ReplicaSetStatus::default()
@@ -352,6 +384,26 @@ mod tests {
             .assert_eq(&body.value()["status"]["conditions"].to_string());
     }
 
+    #[test]
+    fn replica_failure_follows_its_cause_but_not_the_pod_name_and_not_at_once() {
+        let retry = |set: &Arc<ReplicaSet>, second: i64, message: &str| {
+            let now = plus_seconds(Timestamp::UNIX_EPOCH, second + 1000);
+            let plan = reconcile(set, View { settled: true, ..View::default() }, now);
+            let after = plan.then.unwrap()(&refused(&[message]));
+            let Write::Update { body, .. } = &after.actions().next()?.write else { panic!() };
+            Some(Arc::new(ReplicaSet::from_json(body.value())))
+        };
+        let failing = retry(&set(1), 0, "pods web-bcdfg: quota 1").unwrap();
+        assert!(retry(&failing, 60, "pods web-x2z4q: quota 1").is_none());
+        let other = "pods web-x2z4q: quota 2";
+        assert!(retry(&failing, 9, other).is_none());
+        let updated = retry(&failing, 10, other).unwrap();
+        let messages: Vec<_> =
+            updated.status().conditions().iter().map(ReplicaSetCondition::message).collect();
+        assert_eq!(messages, [other]);
+        assert!(retry(&updated, 19, "pods web-bcdfg: quota 3").is_none());
+    }
+
     fn refused(messages: &[&str]) -> Outcome {
         let error = |message: &&str| ApiError {
             code: 403,
@@ -376,7 +428,7 @@ mod tests {
     fn only_held_pods_wait_and_the_oldest_rejected_ones_are_deleted() {
         let rejected = |second: i64| {
             let mut pod = pod(&format!("p{second}"), Some("u1"), "web", false).as_ref().clone();
-            let created = crate::meta::plus_seconds(Timestamp::UNIX_EPOCH, second);
+            let created = plus_seconds(Timestamp::UNIX_EPOCH, second);
             pod.metadata_mut().set(ObjectMeta::CREATION_TIMESTAMP, created);
             Arc::new(pod.with(Pod::STATUS, json!({"phase": "Failed"})))
         };

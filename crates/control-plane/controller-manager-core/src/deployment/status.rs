@@ -175,6 +175,11 @@ impl Pass {
         let failure = order
             .flat_map(|index| self.sets[index].now.status().conditions())
             .find(|condition| condition.type_() == REPLICA_FAILURE);
+        // Setting a condition keeps the old message if the reason is the same.
+        let copied = conditions::get(status, REPLICA_FAILURE).map(DeploymentCondition::message);
+        if failure.zip(copied).is_some_and(|(failure, copied)| failure.message() != copied) {
+            conditions::remove(status, REPLICA_FAILURE);
+        }
         match failure {
             Some(c) => conditions::set(
                 status,

@@ -188,8 +188,14 @@ impl<'w> Rollout<'w> {
     }
 
     fn judge_progress(&self, report: &mut Report<'_>) {
-        let has_failure = self.sets.iter().any(|set| replicaset::reports_failure(set));
-        report.status("ReplicaFailure", self.condition("ReplicaFailure").status() == "True", has_failure);
+        let failures: Vec<_> = self.sets.iter().copied().filter_map(replicaset::failure).collect();
+        let reported = self.condition("ReplicaFailure");
+        report.status("ReplicaFailure", reported.status() == "True", !failures.is_empty());
+        report.require(
+            reported.status() != "True" || failures.contains(&reported.message()),
+            "status-stale-ReplicaFailure",
+            "reports a failure that none of its ReplicaSets has",
+        );
         let Some(deadline) = self.deadline() else { return };
         let (progress, status) = (self.condition("Progressing"), self.deployment.status());
         if self.is_complete() {

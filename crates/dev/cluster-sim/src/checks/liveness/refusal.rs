@@ -35,6 +35,14 @@ pub(super) fn may_refuse_pod(namespace: &str, spec: &PodSpec, world: &World) -> 
         || quotas(namespace, world).any(|quota| may_exceed(spec, quota))
 }
 
+/// Whether the message of a refusal blames a quota that is gone or has room for the pod.
+pub(super) fn blames_wrong_quota(message: &str, namespace: &str, spec: &PodSpec, world: &World) -> bool {
+    let blamed = message.split_once("exceeded quota: ").and_then(|(_, rest)| rest.split_once(','));
+    blamed.is_some_and(|(name, _)| {
+        !quotas(namespace, world).any(|quota| quota.name() == name && may_exceed(spec, quota))
+    })
+}
+
 /// Whether a quota limits a resource, such as `replicasets`.
 pub(super) fn is_limited(namespace: &str, resource: &str, world: &World) -> bool {
     quotas(namespace, world).any(|quota| quota.spec().hard().keys().any(|name| name.contains(resource)))

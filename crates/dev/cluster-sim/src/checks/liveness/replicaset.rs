@@ -2,7 +2,7 @@
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
-use isopod_api::view::apps::ReplicaSet;
+use isopod_api::view::apps::{ReplicaSet, ReplicaSetCondition};
 use isopod_api::view::core::{Pod, ReplicationController};
 use isopod_rules::labels;
 use isopod_rules::pod::{is_available, is_ready};
@@ -28,11 +28,13 @@ pub(super) fn judge_controller(controller: &ReplicationController, world: &World
     judge_replicas(controller.cast(), world, report);
 }
 
-pub(super) fn reports_failure(set: &ReplicaSet) -> bool {
+/// The message of the failure that a set reports.
+pub(super) fn failure(set: &ReplicaSet) -> Option<&str> {
     set.status()
         .conditions()
         .iter()
-        .any(|condition| condition.type_() == "ReplicaFailure" && condition.status() == "True")
+        .find(|condition| condition.type_() == "ReplicaFailure" && condition.status() == "True")
+        .map(ReplicaSetCondition::message)
 }
 
 fn judge_replicas(set: &ReplicaSet, world: &World, report: &mut Report<'_>) {
@@ -43,9 +45,12 @@ fn judge_replicas(set: &ReplicaSet, world: &World, report: &mut Report<'_>) {
     let problem = format!("has {have} pods, not {wanted}");
     if have >= wanted {
         report.require(have == wanted, "scales-down", problem);
-        report.status("ReplicaFailure", reports_failure(set), false);
+        report.status("ReplicaFailure", failure(set).is_some(), false);
     } else if refusal::may_refuse_pod(set.namespace(), template.spec(), world) {
-        report.status("ReplicaFailure", reports_failure(set), true);
+        report.status("ReplicaFailure", failure(set).is_some(), true);
+        let message = failure(set).unwrap_or_default();
+        let is_stale = refusal::blames_wrong_quota(message, set.namespace(), template.spec(), world);
+        report.require(!is_stale, "status-stale-ReplicaFailure", format_args!("still reports {message:?}"));
     } else {
         report.add(Urgency::Due, "scales-up", problem);
     }

@@ -67,6 +67,18 @@ fn a_pod_runs_unless_its_image_is_missing() {
 }
 
 #[test]
+fn a_reported_failure_names_the_quota_that_is_full() {
+    for (name, is_stale) in [("q", false), ("gone", true)] {
+        let quota = json!({"spec": {"hard": {"pods": "1"}}, "status": {"used": {"pods": "1"}}});
+        let message = format!("exceeded quota: {name}, requested: pods=1");
+        let status = json!({"status": {"conditions": [{"type": "ReplicaFailure", "status": "True", "message": message}]}});
+        let cluster =
+            [merged(workload("ReplicaSet", &json!({})), &status), object("ResourceQuota", "q", &quota)];
+        assert_eq!(is_due("replicaset-status-stale-ReplicaFailure", cluster), is_stale);
+    }
+}
+
+#[test]
 fn a_full_quota_excuses_missing_pods_but_must_be_reported() {
     let cluster = |used: &str| {
         let quota = json!({"spec": {"hard": {"pods": "1"}}, "status": {"used": {"pods": used}}});
