@@ -103,7 +103,7 @@ pub use connect::{
 pub use event_recorder::{EventRecorder, EventType, object_reference};
 pub use expectations::Expectations;
 pub use in_process::{InProcessIdentity, in_process};
-pub use informer::{Change, Informer, Subscription, batch};
+pub use informer::{CachePosition, Change, CompletedList, Informer, Subscription, batch};
 pub use informers::{GroupResource, Informers, Scope};
 pub use key::ObjectKey;
 pub use kubeconfig::read_kubeconfig;

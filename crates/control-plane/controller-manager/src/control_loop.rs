@@ -1,6 +1,7 @@
 //! A control loop: informers fill a queue of keys, workers reconcile them, the executor applies the plans.
 
 mod owners;
+mod relists;
 mod shares;
 mod worker;
 
@@ -26,6 +27,7 @@ use crate::own_writes::OwnWrites;
 use crate::pacing::Pacing;
 pub(crate) use owners::owner_key;
 use owners::{Creators, observe};
+use relists::Relists;
 use shares::WorkerShares;
 pub(crate) use worker::Progress;
 use worker::{OnWrite, Work, Worker};
@@ -51,6 +53,7 @@ pub(crate) struct ControlLoop {
     shares: Option<WorkerShares>,
     on_write: Option<OnWrite>,
     own_writes: OwnWrites,
+    relists: Relists,
     retry: Option<Exponential>,
 }
 
@@ -73,6 +76,7 @@ impl ControlLoop {
             context: context.clone(),
             on_write: None,
             own_writes: OwnWrites::default(),
+            relists: Relists::default(),
             retry: None,
         }
     }
@@ -182,6 +186,7 @@ impl ControlLoop {
         let store = informer.store();
         let version = move |key: &ObjectKey| Some(store.get(key)?.resource_version().to_owned());
         self.own_writes.track(Resource::of::<K>(), version);
+        self.relists.track(Resource::of::<K>(), informer.position());
     }
 
     /// Reconciles the owner (of kind `O`) of objects of this kind. The owner counts as settled once the cache reflects
@@ -194,6 +199,7 @@ impl ControlLoop {
         O: Object,
         K: Object,
     {
+        self.relists.track(Resource::of::<K>(), informer.position());
         self.owned.insert(Resource::of::<K>());
         let (expectations, creators) = (self.expectations.clone(), self.creators.clone());
         self.on(informer, move |queue, change| {
@@ -257,6 +263,7 @@ impl ControlLoop {
             owned: self.owned,
             on_write: self.on_write,
             own_writes: self.own_writes,
+            relists: self.relists,
             retry: self.retry,
             failures: Mutex::default(),
             unsettled: Mutex::default(),
@@ -273,6 +280,7 @@ impl ControlLoop {
             }
             debug!(controller = worker.name, "caches synced");
             let mut tasks = tokio::task::JoinSet::new();
+            tasks.spawn(worker.clone().follow_lists());
             for _ in 0..workers {
                 tasks.spawn(worker.clone().run());
             }

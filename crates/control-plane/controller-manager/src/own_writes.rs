@@ -12,7 +12,7 @@ use isopod_controller_manager_core::plan::{Resource, Write};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The same timeout as for other expectations: a store that was restored from a snapshot may never reach the version.
+/// The same timeout as for other expectations, for a cache that neither reaches the version nor lists again.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5 * 60);
 
 /// Returns the resource version of an object in the cache.
@@ -54,6 +54,18 @@ impl OwnWrites {
         let write =
             PendingWrite { resource: target.resource.clone(), object, version, since: Instant::now() };
         self.written.lock().entry(key.clone()).or_default().push(write);
+    }
+
+    /// Forgets the writes that a list has followed, and returns whether there were any. After a restore, the cache
+    /// never reaches their versions.
+    pub(crate) fn forget_listed(
+        &self,
+        key: &ObjectKey,
+        is_listed_after: impl Fn(&Resource, Instant) -> bool,
+    ) -> bool {
+        let mut written = self.written.lock();
+        let Some(pending) = written.get_mut(key) else { return false };
+        pending.extract_if(.., |write| is_listed_after(&write.resource, write.since)).count() > 0
     }
 
     /// Whether the caches reflect all recorded writes, or never will.

@@ -131,7 +131,7 @@ async fn only_a_large_store_drops_decoded_objects() {
         });
         let watch =
             ListWatch::new(kube::Client::new(silent, "default"), "/api/v1/pods".into(), Default::default());
-        let running = run(watch, Box::new(reflect), CancellationToken::new());
+        let running = run(watch, Box::new(reflect), CachePosition::default(), CancellationToken::new());
         tokio::time::timeout(3 * EXPIRY_PERIOD, running).await.unwrap_err();
         assert_eq!((pod.upgrade().is_some(), store.len()), (is_kept, count));
     }

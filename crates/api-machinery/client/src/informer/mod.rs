@@ -5,6 +5,7 @@
 //! yields each key that changed since the last poll once, however often it changed.
 
 mod batch;
+mod position;
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -19,6 +20,7 @@ use crate::list_watch::{Document, Event, ListWatch, read};
 use crate::store::{Caching, EXPIRY_PERIOD, NewIndex, Source, Store};
 
 pub use batch::batch;
+pub use position::{CachePosition, CompletedList};
 
 /// What happened to an object.
 #[derive(Debug)]
@@ -59,6 +61,7 @@ struct Shared<K> {
     /// Held while changes are dispatched, so that a new handler sees every object exactly once.
     handlers: Mutex<Vec<Handler<K>>>,
     synced: watch::Sender<bool>,
+    position: CachePosition,
 }
 
 /// A handle to a running watch; clones share it. The watch stops when its factory's token is cancelled.
@@ -74,6 +77,11 @@ impl<K: Send + Sync + 'static> Informer<K> {
     /// The cache.
     pub fn store(&self) -> Store<K> {
         self.0.store.clone()
+    }
+
+    /// How far the cache has come.
+    pub fn position(&self) -> CachePosition {
+        self.0.position.clone()
     }
 
     /// Whether the first list is complete.
@@ -134,7 +142,7 @@ impl<K: ApiObject> Informer<K> {
     pub(crate) fn spawn(watch: ListWatch, shutdown: CancellationToken) -> Self {
         let reflect = Reflect::new();
         let informer = reflect.informer.clone();
-        tokio::spawn(run(watch, Box::new(reflect), shutdown));
+        tokio::spawn(run(watch, Box::new(reflect), informer.position(), shutdown));
         informer
     }
 
@@ -179,7 +187,12 @@ trait Sink: Send {
     fn expire(&mut self);
 }
 
-async fn run(mut watch: ListWatch, mut sink: Box<dyn Sink>, shutdown: CancellationToken) {
+async fn run(
+    mut watch: ListWatch,
+    mut sink: Box<dyn Sink>,
+    position: CachePosition,
+    shutdown: CancellationToken,
+) {
     let mut expiry = tokio::time::interval(EXPIRY_PERIOD);
     expiry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -200,6 +213,9 @@ async fn run(mut watch: ListWatch, mut sink: Box<dyn Sink>, shutdown: Cancellati
             Ok(event) => {
                 if let Err(error) = sink.take(&event) {
                     watch.restart(&kube::Error::SerdeError(error));
+                } else if matches!(event, Event::Complete) {
+                    let (requested, version) = watch.completed_list();
+                    position.listed(requested, version);
                 }
             }
             // The watch has logged its failure, and retries.
@@ -245,7 +261,9 @@ impl<K: ApiObject> Sink for Reflect<K> {
             }
             Event::Changed(document) => {
                 let object: K = document.decode()?;
-                self.informer.apply(&ObjectKey::of(&object), object, document, Caching::Keep);
+                self.informer.0.position.advance(object.resource_version().parse().ok(), || {
+                    self.informer.apply(&ObjectKey::of(&object), object, document, Caching::Keep);
+                });
             }
             Event::Deleted(document) => {
                 let object: K = document.decode()?;
@@ -276,6 +294,7 @@ impl<K: ApiObject> Reflect<K> {
             store: Store::packing(|text| read(text).expect("this text was decoded once")),
             handlers: Mutex::new(Vec::new()),
             synced: watch::channel(false).0,
+            position: CachePosition::default(),
         }));
         Self { informer, listed: HashSet::new() }
     }
@@ -384,7 +403,12 @@ mod tests {
         let list =
             ListWatch::new(kube::Client::new(server, "default"), "/api/v1/pods".into(), Default::default());
         let (sender, mut expiries) = watch::channel(0);
-        tokio::spawn(run(list, Box::new(ExpiryCounter(sender)), CancellationToken::new()));
+        tokio::spawn(run(
+            list,
+            Box::new(ExpiryCounter(sender)),
+            CachePosition::default(),
+            CancellationToken::new(),
+        ));
         expiries.wait_for(|count| *count >= 4).await.unwrap();
         assert_eq!(*requests.lock(), 1);
     }

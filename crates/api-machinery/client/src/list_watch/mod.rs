@@ -80,6 +80,8 @@ pub struct ListWatch {
     resource: Request,
     selectors: Selectors,
     state: State,
+    /// When the first page of the latest list was requested.
+    list_requested: Instant,
     /// Events that were received but not yet returned.
     events: VecDeque<Event<Document>>,
     backoff: Backoff,
@@ -122,6 +124,7 @@ impl ListWatch {
             resource: Request::new(path),
             selectors,
             state: State::Unlisted,
+            list_requested: Instant::now(),
             events: VecDeque::new(),
             backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
             resume: None,
@@ -186,6 +189,12 @@ impl ListWatch {
                 return Err(error);
             }
         }
+    }
+
+    /// Right after [`Event::Complete`]: when that list was requested, and its resource version.
+    pub(crate) fn completed_list(&self) -> (Instant, Option<u64>) {
+        let version = if let State::Listed(version) = &self.state { version.parse().ok() } else { None };
+        (self.list_requested, version)
     }
 
     /// Relists after a back-off, because a received object was unusable.
@@ -332,6 +341,9 @@ impl ListWatch {
 
     async fn list(&mut self, token: Option<String>) -> Result<(), Error> {
         let first = token.is_none();
+        if first {
+            self.list_requested = Instant::now();
+        }
         let page = self.page(PAGE_SIZE, token).await;
         // A failed list restarts from the beginning, since its continue token may have expired.
         let ListBody { metadata, items } = page.inspect_err(|_| self.state = State::Unlisted)?;

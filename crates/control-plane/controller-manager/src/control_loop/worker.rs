@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tracing::{debug, error};
 
 use super::owners::Creators;
+use super::relists::Relists;
 use super::shares::WorkerShares;
 use crate::executor::{Executor, Observer, SyncResult};
 use crate::metrics;
@@ -61,6 +62,7 @@ pub(super) struct Worker {
     pub(super) owned: HashSet<Resource>,
     pub(super) on_write: Option<OnWrite>,
     pub(super) own_writes: OwnWrites,
+    pub(super) relists: Relists,
     pub(super) retry: Option<Exponential>,
     /// Consecutive failures of each key, if the loop has its own back-off.
     pub(super) failures: Mutex<HashMap<ObjectKey, u32>>,
@@ -99,9 +101,27 @@ impl Worker {
             if !self.is_settled(&key) {
                 // The event that would end the wait may never come.
                 self.recheck(&key);
+                // A list during the pass has not found the key among the waiting ones.
+                if self.catch_up(&key) {
+                    self.queue.add(key.clone());
+                }
             }
             self.queue.done(&key);
         }
+    }
+
+    /// Queues the waiting keys after each new list, which may bring no event for them.
+    pub(super) async fn follow_lists(self: Arc<Self>) {
+        self.relists
+            .follow(|| self.unsettled.lock().keys().for_each(|key| self.queue.add(key.clone())))
+            .await;
+    }
+
+    /// Stops waiting for the writes that a new list reflects, and returns whether there were any.
+    fn catch_up(&self, key: &ObjectKey) -> bool {
+        let updates =
+            self.own_writes.forget_listed(key, |resource, at| self.relists.is_listed_after(resource, at));
+        self.relists.meet(key, &self.expectations) || updates
     }
 
     fn retry(&self, key: &ObjectKey) {
@@ -124,6 +144,7 @@ impl Worker {
         if settled {
             self.unsettled.lock().remove(key);
             self.creators.lock().remove(key);
+            self.relists.forget(key);
         }
         settled
     }
@@ -141,6 +162,7 @@ impl Worker {
     }
 
     async fn finish(&self, key: &ObjectKey) -> SyncResult {
+        self.catch_up(key);
         let settled = self.is_settled(key);
         let plan = match &self.work {
             Work::Pure(reconcile) => reconcile(key, settled),
@@ -184,11 +206,15 @@ impl Observer for Ledger<'_> {
         }
         if creations > 0 || !deletions.is_empty() {
             self.worker.expectations.expect(self.key.clone(), creations, deletions);
+            self.worker.relists.expect(self.key);
         }
     }
 
     fn write_succeeded(&self, write: &Write, response: &Value) {
         self.worker.own_writes.wrote(self.key, write, response);
+        if self.worker.owned.contains(&write.target().resource) {
+            self.worker.relists.wrote(self.key, write, response);
+        }
     }
 
     fn write_failed(&self, write: &Write) {
@@ -243,6 +269,7 @@ mod tests {
             owned: HashSet::new(),
             on_write: None,
             own_writes: OwnWrites::default(),
+            relists: Relists::default(),
             retry: None,
             failures: Mutex::default(),
             unsettled: Mutex::default(),

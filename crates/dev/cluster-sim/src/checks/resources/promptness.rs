@@ -2,12 +2,10 @@
 //!
 //! At the end of a run, a missed wake-up has usually been repaired by a later event or by a periodic pass.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
 
-use crate::checks::liveness::calm::Unconfirmed;
 use crate::checks::{Check, Verdict, Violation};
 use crate::world::{Occurrence, World};
 
@@ -26,40 +24,17 @@ pub(super) struct Prompt<C> {
     sampled: Option<(Timestamp, Timestamp)>,
     /// What all samples since a time have found.
     lasting: Option<(Violation, Timestamp)>,
-    unconfirmed: Unconfirmed,
-    /// Until when a controller waits for a slice that its cache never showed, by the Service's `namespace/name`.
-    awaited: BTreeMap<String, Timestamp>,
 }
 
 impl<C> Prompt<C> {
     pub(super) fn new(check: C, rules: &'static [&'static str]) -> Self {
-        Self {
-            check,
-            rules,
-            sampled: None,
-            lasting: None,
-            unconfirmed: Unconfirmed::default(),
-            awaited: BTreeMap::new(),
-        }
-    }
-
-    fn awaits_slice(&self, found: &Violation, now: Timestamp) -> bool {
-        let is_awaited = |word: &str| self.awaited.get(word).is_some_and(|until| now < *until);
-        found.rule.starts_with("slices-") && found.detail.split([' ', ':']).any(is_awaited)
+        Self { check, rules, sampled: None, lasting: None }
     }
 }
 
 impl<C: Check> Check for Prompt<C> {
     fn observe(&mut self, occurrence: &Occurrence, world: &World) -> Verdict {
         self.check.observe(occurrence, world)?;
-        if let Occurrence::Write(write) = occurrence
-            && !write.is_routine()
-            && let Some(until) = self.unconfirmed.follow(write, world)
-            && write.kind == "EndpointSlice"
-            && let Some(service) = write.object()["metadata"]["labels"]["kubernetes.io/service-name"].as_str()
-        {
-            self.awaited.insert(format!("{}/{service}", write.object().metadata().namespace()), until);
-        }
         if self.sampled.is_some_and(|(at, _)| world.now < at + PERIOD) {
             return Ok(());
         }
@@ -67,7 +42,6 @@ impl<C: Check> Check for Prompt<C> {
         let last = self.sampled.replace((world.now, world.horizon()));
         let is_healthy = last.is_none_or(|(_, horizon)| horizon < world.horizon());
         let found = is_healthy.then(|| self.check.settled(world).err()).flatten();
-        let found = found.filter(|found| !self.awaits_slice(found, world.now));
         match (found.filter(|found| self.rules.contains(&&*found.rule)), &self.lasting) {
             (Some(found), Some((known, since))) if found == *known => {
                 if *since + PATIENCE < world.horizon() {
@@ -108,22 +82,6 @@ mod tests {
                 scene.write(Component::User, "Lease", named("l"))
             });
             assert_eq!([&verdicts[2], &verdicts[5]], ["", expected]);
-        }
-    }
-
-    #[test]
-    fn only_the_slices_of_the_awaiting_service_may_be_late() {
-        let now = Timestamp::UNIX_EPOCH;
-        let mut prompt = Prompt::new((), &[]);
-        prompt.awaited.insert("d/s".to_owned(), now + PERIOD);
-        for (rule, detail, at, wanted) in [
-            ("slices-list-pods", "Service d/s needs", now, true),
-            ("slices-list-pods", "Service d/s needs", now + PERIOD, false),
-            ("slices-list-pods", "Service d/s-2 needs", now, false),
-            ("endpoints-list-pods", "Service d/s needs", now, false),
-        ] {
-            let found = Violation { rule: rule.to_owned(), detail: detail.to_owned() };
-            assert_eq!(prompt.awaits_slice(&found, at), wanted, "{rule} {detail}");
         }
     }
 }
