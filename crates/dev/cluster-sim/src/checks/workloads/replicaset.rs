@@ -43,7 +43,7 @@ fn judge<O: BuiltInKind>(write: &Write, world: &World) -> Verdict {
             demand(is_instance(created, template), "pod-is-not-of-template", || "its template differs".into())
         }),
         // Pods that were rejected are deleted so that they do not pile up.
-        (Some(pod), _) if is_terminal(pod) && pod.status().container_statuses().is_empty() => Ok(()),
+        (Some(pod), _) if was_rejected(pod) => Ok(()),
         _ if write.starts_deletion() => sight.justify(|owner: &O| {
             // An orphan counts from the decision to adopt it.
             let is_own = |pod: &Pod| {
@@ -56,6 +56,15 @@ fn judge<O: BuiltInKind>(write: &Write, world: &World) -> Verdict {
         }),
         _ => Ok(()),
     }
+}
+
+/// A kubelet that meets a rejected pod again, after a restart or a restore, adds statuses without containers.
+fn was_rejected(pod: &Pod) -> bool {
+    let statuses = pod.status().container_statuses();
+    let has_no_container = statuses.iter().all(|status| status.container_id().is_empty());
+    is_terminal(pod)
+        && (statuses.is_empty()
+            || (has_no_container && pod.status().message().starts_with("Pod was rejected")))
 }
 
 #[cfg(test)]
@@ -92,6 +101,22 @@ mod tests {
             trial.begin(crash.clone()).end(crash).wait(seconds);
             assert_eq!(trial.by("replicaset-controller").put(&first), "ok");
             assert_eq!(trial.put(&second), expected);
+        }
+    }
+
+    #[test]
+    fn rejected_pod_may_be_deleted_although_it_has_container_statuses() {
+        let set = workload("ReplicaSet", "a", json!({"replicas": 1}));
+        for (message, id, expected) in [
+            ("Pod was rejected: no room", "", "ok"),
+            ("Pod was rejected: no room", "sim://1", "replicaset-deletes-below-size"),
+            ("The node was low on memory", "", "replicaset-deletes-below-size"),
+        ] {
+            let status =
+                json!({"phase": "Failed", "message": message, "containerStatuses": [{"containerID": id}]});
+            let failed = owned(&set, pod("p", json!({"status": status})));
+            let mut trial = Trial::of::<Sizes>(&[&set, &failed]);
+            assert_eq!(trial.by("replicaset-controller").remove(&failed), expected);
         }
     }
 
