@@ -2,6 +2,9 @@
 //!
 //! An object with matching labels and no controller is adopted; a controlled object whose labels no longer match is
 //! released. A live read of the owner precedes adoption, so that a deleted owner in a stale cache adopts nothing.
+//!
+//! Callers send these writes only once the cache shows their earlier ones. Otherwise the event of each adopted pod
+//! would start a pass that adopts all the remaining pods again.
 
 use std::sync::Arc;
 

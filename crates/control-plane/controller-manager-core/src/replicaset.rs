@@ -1,7 +1,7 @@
 //! The ReplicaSet and ReplicationController controllers, which share one implementation.
 //!
 //! Invariant: pods are created or deleted only after the cache has observed all of the owner's earlier creations and
-//! deletions (`View::settled`); the status is always updated.
+//! deletions (`View::settled`). Adoptions and releases wait for that too, and the status waits only for them.
 //! Matches upstream's replica_set.go: burst of 500, slow start, deletion order, status and ReplicaFailure.
 //! Unlike upstream, it backs off from pods that end at once, and deletes all but the newest of those that were rejected.
 //! It also updates ReplicaFailure when the cause changes.
@@ -127,6 +127,9 @@ pub fn reconcile<O: Replicated>(owner: &Arc<O>, view: View, now: Timestamp) -> P
     let (live, ended): (Vec<_>, Vec<_>) = view.pods.into_iter().partition(|pod| counts(pod));
     let mut claimed = claim(owner.as_ref(), &live, |pod| owner.selects(pod.labels()), None);
     let claims = claimed.actions.len();
+    if claims > 0 && !view.settled {
+        return plan;
+    }
     plan.steps.extend(claimed.step());
     let (active, terminating): (Vec<_>, Vec<_>) = claimed.owned.into_iter().partition(|pod| !pod.deleting());
 
@@ -414,6 +417,17 @@ mod tests {
         Outcome {
             failures: messages.iter().map(error).collect(),
             results: messages.iter().map(error).map(Err).collect(),
+        }
+    }
+
+    #[test]
+    fn adoptions_and_releases_are_not_repeated_before_the_cache_has_caught_up() {
+        for pod in [pod("orphan", None, "web", true), pod("stray", Some("u1"), "other", true)] {
+            for settled in [false, true] {
+                let view = View { pods: vec![pod.clone()], settled, ..View::default() };
+                let plan = reconcile(&set(1), view, Timestamp::UNIX_EPOCH);
+                assert_eq!(plan.actions().count() > 0, settled);
+            }
         }
     }
 

@@ -84,14 +84,14 @@ pub fn reconcile(set: &Arc<DaemonSet>, view: View, now: Timestamp) -> Plan {
     let mut history = revisions::claim(set, spec, &view.revisions);
     if let Some(step) = history.step() {
         // Adopted objects requeue the owner through the informer.
-        plan.steps.push(step);
+        plan.steps.extend(view.settled.then_some(step));
         return plan;
     }
     let history = history.owned;
     let mut claimed =
         claim(set.as_ref(), &view.pods, |pod| labels::matches(spec.selector(), pod.labels()), None);
     if let Some(step) = claimed.step() {
-        plan.steps.push(step);
+        plan.steps.extend(view.settled.then_some(step));
         return plan;
     }
     let Some(current) = revisions::current(set, spec, &history) else {

@@ -168,7 +168,7 @@ pub fn reconcile(job: &Arc<Job>, view: View, backoff: &mut Backoff, now: Timesta
     );
     if let Some(step) = claimed.step() {
         // Adopted pods are counted when the informer reports them with their finalizer.
-        plan.steps.push(step);
+        plan.steps.extend(view.settled.then_some(step));
         return plan;
     }
     let mut pass = Pass::new(job, claimed.owned, view.released, view.settled, now);

@@ -79,7 +79,7 @@ struct Pass<'a> {
 pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     let spec = set.spec();
-    if labels::is_empty(spec.selector()) {
+    if labels::is_empty(spec.selector()) || !view.settled {
         return plan;
     }
     let mut claimed = claim(
@@ -95,7 +95,7 @@ pub fn reconcile(set: &Arc<StatefulSet>, view: View, now: Timestamp) -> Plan {
     let mut history = claim(set.as_ref(), &view.revisions, is_own, None);
     plan.steps.extend(history.step().into_iter().chain(claimed.step()));
     // Adopted objects requeue the owner through the informer.
-    if !plan.steps.is_empty() || !view.settled {
+    if !plan.steps.is_empty() {
         return plan;
     }
     let history = history.owned;

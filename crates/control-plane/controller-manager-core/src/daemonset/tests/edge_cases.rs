@@ -179,3 +179,11 @@ fn a_taken_revision_name_raises_the_collision_count() {
     assert_eq!(w.set.status().collision_count(), Some(1));
     assert!(next.retry && name(&w.plan(true)) != taken);
 }
+
+#[test]
+fn an_unsettled_pass_does_not_repeat_an_adoption() {
+    let mut w = settled(json!({}));
+    w.pod(0).metadata_mut().remove(ObjectMeta::OWNER_REFERENCES);
+    assert!(w.plan(false).is_idle());
+    assert!(!w.plan(true).is_idle());
+}
