@@ -168,6 +168,28 @@ pub(crate) fn register_slices(context: &Context) -> Option<Running> {
     }))
 }
 
+/// The Services with a selector that were seen, and whether their last pass created the Endpoints. Other Endpoints
+/// without a Service stay, whatever their labels: a restore creates them before their Service.
+type SeenServices = Arc<Mutex<HashMap<ObjectKey, bool>>>;
+
+/// Deletes the Endpoints that the last pass of a deleted Service created, which the cache may not show yet. The Service
+/// is remembered until that has succeeded.
+fn delete_uncached(key: &ObjectKey, seen: &SeenServices) -> Plan {
+    if seen.lock().get(key) != Some(&true) {
+        seen.lock().remove(key);
+        return Plan::nothing();
+    }
+    let mut plan = endpoints::delete_leftover(&Endpoints::named(key.namespace(), key.name()));
+    let (key, seen) = (key.clone(), seen.clone());
+    plan.then = Some(Box::new(move |outcome| {
+        if outcome.failures.is_empty() {
+            seen.lock().remove(&key);
+        }
+        Plan::nothing()
+    }));
+    plan
+}
+
 pub(crate) fn register_endpoints(context: &Context) -> Option<Running> {
     let mut control = ControlLoop::new(context, "endpoint", "endpoint-controller");
     let (services, pods) = feed_pods(&mut control, context);
@@ -176,9 +198,7 @@ pub(crate) fn register_endpoints(context: &Context) -> Option<Running> {
     let (endpoints, pacing) = (endpoints.store(), control.pacing());
     // The UIDs of the Endpoints that existed at the start, whose Services may have been deleted unnoticed.
     let at_start: OnceLock<HashSet<String>> = OnceLock::new();
-    // The Services with a selector that were seen, and whether their last pass created the Endpoints. Other Endpoints
-    // without a Service stay, whatever their labels: a restore creates them before their Service.
-    let seen: Mutex<HashMap<ObjectKey, bool>> = Mutex::default();
+    let seen = SeenServices::default();
     Some(control.run(move |key, settled| {
         let at_start = at_start.get_or_init(|| endpoints.list().iter().map(|e| e.uid().to_owned()).collect());
         match (services.get(key), endpoints.get(key)) {
@@ -192,13 +212,7 @@ pub(crate) fn register_endpoints(context: &Context) -> Option<Running> {
                 plan
             }
             (None, Some(_)) => Plan::nothing(),
-            (None, None) => {
-                if seen.lock().remove(key) != Some(true) {
-                    return Plan::nothing();
-                }
-                // The cache may not show yet what was created after the Service was deleted.
-                endpoints::delete_leftover(&Endpoints::named(key.namespace(), key.name()))
-            }
+            (None, None) => delete_uncached(key, &seen),
             (Some(service), current) => {
                 if selector(&service).is_some() {
                     seen.lock().insert(key.clone(), current.is_none());
@@ -233,4 +247,22 @@ pub(crate) fn register_mirroring(context: &Context) -> Option<Running> {
         let mirrored = slices_of(&slices, key, mirroring::CONTROLLER);
         mirroring::reconcile(endpoints.get(key).as_deref(), services.get(key).as_deref(), &mirrored)
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_controller_manager_core::plan::Outcome;
+
+    use super::*;
+
+    #[test]
+    fn uncached_endpoints_are_deleted_until_that_succeeds() {
+        let (key, seen) = (ObjectKey::new("d", "a"), SeenServices::default());
+        seen.lock().insert(key.clone(), true);
+        assert_eq!(delete_uncached(&key, &seen).actions().count(), 1);
+        let retry = delete_uncached(&key, &seen);
+        assert_eq!(retry.actions().count(), 1);
+        assert!(retry.then.unwrap()(&Outcome::default()).is_idle());
+        assert!(delete_uncached(&key, &seen).is_idle());
+    }
 }
