@@ -323,10 +323,11 @@ impl Collector {
     }
 
     async fn attempt_orphan(&self, uid: &str) -> Result<(), Retry> {
-        self.barrier.current().await;
         let id = self.graph.lock().id(uid);
         if let Some(id) = id {
             let Some(listed) = self.census.dependents(&id) else { return Ok(()) };
+            // After the census, so that both wait for a resource that cannot be listed at the same time.
+            self.barrier.current().await;
             self.release(&id, listed).await?;
         }
         self.census.forget(uid);

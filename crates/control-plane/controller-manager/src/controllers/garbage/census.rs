@@ -5,29 +5,37 @@
 //! were waiting when it began, so a series of deletions needs few lists.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::time::Duration;
 
-use futures::{FutureExt, StreamExt, stream};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
 use isopod_backoff::Backoff;
 use isopod_client::WorkQueue;
 use isopod_controller_manager_core::garbage::Id;
 use isopod_controller_manager_core::plan::{Resource, Target};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, warn};
 
 use super::watches::is_collected;
 use crate::discovery::{ServedResource, discover};
 use crate::request;
 
-/// The pause after a census of a namespace, in which owners gather for the next.
-const PAUSE: Duration = Duration::from_millis(500);
+/// The time between the censuses of a namespace once its burst is spent. Owners gather in it for the next.
+const PERIOD: Duration = Duration::from_millis(500);
+const BURST: u32 = 50;
 const LISTS_IN_FLIGHT: usize = 8;
+/// How long a list counts as in flight, so that the waits for many resources that hang overlap.
+const IN_FLIGHT_MAX: Duration = Duration::from_secs(1);
 const PAGE_SIZE: usize = 500;
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 /// How long a resource that an earlier census had to leave out may take to answer.
-const PROBE: Duration = Duration::from_secs(1);
+const PROBE: Duration = Duration::from_millis(200);
+/// The same once in each period of patience, so that a slow resource can recover too.
+const LONG_PROBE: Duration = Duration::from_secs(1);
 
 /// A dependent with its location, since the collector may not know its kind yet, or no longer.
 #[derive(Clone, Debug, PartialEq)]
@@ -62,14 +70,30 @@ impl Owners {
     }
 }
 
+/// Limits the rate of censuses. For each namespace, it holds the time at which the whole burst is available again.
+#[derive(Default)]
+struct Pace(BTreeMap<String, Instant>);
+
+impl Pace {
+    /// Counts a census, and returns the pause before the next.
+    fn charge(&mut self, namespace: &str, now: Instant) -> Duration {
+        self.0.retain(|_, refilled| *refilled > now);
+        let refilled = self.0.entry(namespace.to_owned()).or_insert(now);
+        *refilled += PERIOD;
+        refilled.duration_since(now).saturating_sub(PERIOD * BURST)
+    }
+}
+
 pub(super) struct Census {
     client: kube::Client,
     /// How long the list of a resource is retried.
     patience: Duration,
     namespaces: WorkQueue<String>,
     owners: Mutex<Owners>,
-    /// The resources that were left out. They get one short attempt until a list succeeds.
-    broken: Mutex<BTreeSet<Resource>>,
+    pace: Mutex<Pace>,
+    /// The resources that were left out, each with the time of its next long probe. They get one short attempt until a
+    /// list succeeds.
+    broken: watch::Sender<BTreeMap<Resource, Instant>>,
 }
 
 impl Census {
@@ -79,7 +103,8 @@ impl Census {
             patience,
             namespaces: WorkQueue::new("garbage_collector_census"),
             owners: Mutex::default(),
-            broken: Mutex::default(),
+            pace: Mutex::default(),
+            broken: watch::Sender::default(),
         }
     }
 
@@ -120,7 +145,8 @@ impl Census {
                         self.namespaces.add_rate_limited(namespace.clone());
                     }
                 }
-                sleep(PAUSE).await;
+                let pause = self.pace.lock().charge(&namespace, Instant::now());
+                sleep(pause).await;
             }
             self.namespaces.done(&namespace);
         }
@@ -129,45 +155,93 @@ impl Census {
     async fn take(&self, namespace: &str, owners: &BTreeSet<String>) -> Result<Vec<Link>, kube::Error> {
         // The informer of CRDs can lag too.
         let found = discover(&self.client).await?;
-        let lists: Vec<_> = found
-            .resources
-            .iter()
-            .filter(|served| is_collected(served) && (served.namespaced || namespace.is_empty()))
-            .map(|served| self.list_patiently(served, namespace, owners).boxed())
-            .collect();
-        Ok(stream::iter(lists).buffer_unordered(LISTS_IN_FLIGHT).concat().await)
+        let mut resources = found.resources;
+        resources.retain(|served| is_collected(served) && (served.namespaced || namespace.is_empty()));
+        Ok(self.list_all(&resources, namespace, owners).await)
+    }
+
+    async fn list_all(
+        &self,
+        resources: &[ServedResource],
+        namespace: &str,
+        owners: &BTreeSet<String>,
+    ) -> Vec<Link> {
+        let slots = &Semaphore::new(LISTS_IN_FLIGHT);
+        let lists = FuturesUnordered::new();
+        for served in resources {
+            lists.push(async move {
+                let slot = slots.acquire().await;
+                let mut list = pin!(self.list_or_leave_out(served, namespace, owners));
+                let early = timeout(IN_FLIGHT_MAX, &mut list).await;
+                drop(slot);
+                match early {
+                    Ok(links) => links,
+                    Err(_) => list.await,
+                }
+            });
+        }
+        lists.concat().await
     }
 
     /// Leaves out a resource that keeps failing, so that it cannot stop all orphan deletions.
-    async fn list_patiently(
+    async fn list_or_leave_out(
         &self,
         served: &ServedResource,
         namespace: &str,
         owners: &BTreeSet<String>,
     ) -> Vec<Link> {
         let resource = &served.resource;
-        let is_broken = self.broken.lock().contains(resource);
-        let page_timeout = if is_broken { PROBE } else { self.patience.max(PROBE) };
-        let (start, mut backoff) = (Instant::now(), Backoff::new(RETRY_FIRST, RETRY_MAX));
-        loop {
-            match self.list(served, namespace, owners, page_timeout).await {
-                Ok(links) => {
-                    self.broken.lock().remove(resource);
-                    return links;
-                }
-                Err(error) if is_broken || start.elapsed() >= self.patience => {
-                    if self.broken.lock().insert(resource.clone()) {
-                        warn!(
-                            group = resource.group,
-                            resource = resource.plural,
-                            error,
-                            "failed to list dependents, orphan deletions continue without this resource"
-                        );
-                    }
-                    return Vec::new();
-                }
-                Err(_) => sleep(backoff.next_delay()).await,
+        // The first census that loses its patience ends the wait of all others.
+        let left_out = async {
+            let _ = self.broken.subscribe().wait_for(|broken| broken.contains_key(resource)).await;
+        };
+        let listed = tokio::select! {
+            biased;
+            () = left_out => self.list(served, namespace, owners, self.probe_timeout(resource)).await,
+            listed = self.list_patiently(served, namespace, owners) => listed,
+        };
+        self.broken.send_if_modified(|broken| match &listed {
+            Ok(_) => broken.remove(resource).is_some(),
+            Err(_) if broken.contains_key(resource) => false,
+            Err(error) => {
+                warn!(
+                    group = resource.group,
+                    resource = resource.plural,
+                    error,
+                    "failed to list dependents, orphan deletions continue without this resource"
+                );
+                broken.insert(resource.clone(), Instant::now() + self.patience);
+                true
             }
+        });
+        listed.unwrap_or_default()
+    }
+
+    fn probe_timeout(&self, resource: &Resource) -> Duration {
+        let now = Instant::now();
+        let is_due = self.broken.send_if_modified(|broken| {
+            let Some(due) = broken.get_mut(resource).filter(|due| **due <= now) else { return false };
+            *due = now + self.patience;
+            true
+        });
+        if is_due { LONG_PROBE } else { PROBE }
+    }
+
+    /// Retries a list. All attempts share one deadline, which only a list that delivers pages can exceed by much.
+    async fn list_patiently(
+        &self,
+        served: &ServedResource,
+        namespace: &str,
+        owners: &BTreeSet<String>,
+    ) -> Result<Vec<Link>, String> {
+        let (deadline, mut backoff) = (Instant::now() + self.patience, Backoff::new(RETRY_FIRST, RETRY_MAX));
+        loop {
+            let page_timeout = deadline.duration_since(Instant::now()).max(LONG_PROBE);
+            let listed = self.list(served, namespace, owners, page_timeout).await;
+            if listed.is_ok() || Instant::now() >= deadline {
+                return listed;
+            }
+            sleep_until(deadline.min(Instant::now() + backoff.next_delay())).await;
         }
     }
 
@@ -220,11 +294,32 @@ mod tests {
 
     const PATIENCE: Duration = Duration::from_secs(30);
 
-    fn failing() -> Census {
-        let server = tower::service_fn(|_: http::Request<kube::client::Body>| async {
-            http::Response::builder().status(500).body(String::new())
+    const NEVER: Duration = Duration::from_secs(1_000_000);
+
+    /// A census whose server answers every request with `status` and an empty list, after `delay`.
+    fn answering(status: u16, delay: Duration) -> Census {
+        let server = tower::service_fn(move |_: http::Request<kube::client::Body>| async move {
+            sleep(delay).await;
+            http::Response::builder().status(status).body(r#"{"metadata":{},"items":[]}"#.to_owned())
         });
         Census::new(kube::Client::new(server, "default"), PATIENCE)
+    }
+
+    fn served(number: usize) -> ServedResource {
+        ServedResource {
+            resource: Resource { plural: format!("things{number}"), ..Resource::of::<Secret>() },
+            kind: "Thing".into(),
+            namespaced: true,
+            verbs: Vec::new(),
+            scalable: false,
+        }
+    }
+
+    /// How long the lists of `count` resources take.
+    async fn duration(census: &Census, count: usize) -> Duration {
+        let (start, resources) = (Instant::now(), (0..count).map(served).collect::<Vec<_>>());
+        census.list_all(&resources, "d", &BTreeSet::new()).await;
+        start.elapsed()
     }
 
     fn id(uid: &str) -> Id {
@@ -234,7 +329,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_census_serves_only_the_owners_that_waited_when_it_began() {
-        let census = failing();
+        let census = answering(500, Duration::ZERO);
         assert_eq!(["a", "b"].map(|uid| census.dependents(&id(uid))), [None, None]);
         let target = Target { resource: Resource::of::<Secret>(), namespace: None, name: "child".into() };
         let child = Dependent { uid: "child".into(), target };
@@ -249,18 +344,52 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_broken_resource_delays_only_the_first_census() {
-        let census = failing();
-        let served = ServedResource {
-            resource: Resource::of::<Secret>(),
-            kind: "Secret".into(),
-            namespaced: true,
-            verbs: Vec::new(),
-            scalable: false,
-        };
-        for is_first in [true, false] {
-            let start = Instant::now();
-            census.list_patiently(&served, "d", &BTreeSet::new()).await;
-            assert_eq!(start.elapsed() >= PATIENCE, is_first);
+        for delay in [Duration::ZERO, Duration::from_secs(29), NEVER] {
+            let census = answering(500, delay);
+            let first = duration(&census, 1).await;
+            assert!((PATIENCE..=PATIENCE + LONG_PROBE * 2).contains(&first), "{delay:?}: {first:?}");
+            assert!(duration(&census, 1).await <= PROBE, "{delay:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_waits_for_many_resources_that_hang_overlap() {
+        let census = answering(500, NEVER);
+        assert_eq!(duration(&census, 3 * LISTS_IN_FLIGHT).await, PATIENCE + IN_FLIGHT_MAX * 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn concurrent_censuses_share_the_deadline_of_the_first() {
+        let census = answering(500, NEVER);
+        let late = async {
+            sleep(PATIENCE / 2).await;
+            duration(&census, 1).await
+        };
+        assert_eq!(tokio::join!(duration(&census, 1), late), (PATIENCE, PATIENCE / 2 + PROBE));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_resource_recovers_at_a_long_probe() {
+        let census = answering(200, PROBE * 2);
+        census.broken.send_replace(BTreeMap::from([(served(0).resource, Instant::now() + PATIENCE)]));
+        assert_eq!(duration(&census, 1).await, PROBE);
+        sleep(PATIENCE).await;
+        assert_eq!(duration(&census, 1).await, PROBE * 2);
+        assert!(census.broken.borrow().is_empty());
+    }
+
+    #[test]
+    fn a_namespace_pauses_only_while_its_burst_is_spent() {
+        let (mut pace, mut now) = (Pace::default(), Instant::now());
+        for _ in 0..BURST {
+            assert_eq!(pace.charge("d", now), Duration::ZERO);
+        }
+        for _ in 0..3 {
+            assert_eq!(pace.charge("d", now), PERIOD);
+            now += PERIOD;
+        }
+        assert_eq!(pace.charge("other", now), Duration::ZERO);
+        assert_eq!(pace.charge("d", now + PERIOD * BURST), Duration::ZERO);
+        assert_eq!(pace.0.len(), 1);
     }
 }
