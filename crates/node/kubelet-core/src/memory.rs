@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use isopod_api::view::core::{Pod, PodStatus};
+use isopod_api::view::core::{Pod, PodPhase, PodStatus};
 use isopod_rules::pod::is_terminal_phase;
 use jiff::{SignedDuration, Timestamp};
 
@@ -13,7 +13,7 @@ use crate::backoff::BackOff;
 use crate::faults::{ImageFailure, LaunchError};
 use crate::observed::{Container, Observed, Sandbox};
 use crate::resources::Amounts;
-use crate::{recalled, restart_all};
+use crate::{recalled, restart, restart_all};
 
 /// A step in progress, identified by its target.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -208,9 +208,12 @@ impl Memory {
 
     /// Treats a pod whose deletion a restore of the store has undone as removed, so that it is purged and then starts
     /// afresh. That is too late once `reported` is terminal, since that report may still reach the restored pod.
+    ///
+    /// A running pod that cannot start again is kept, since a purge would lose how its containers ended.
     pub fn note_revival(&mut self, pod: &Pod, reported: &PodStatus) {
         let has_ended = reported.phase().get().is_some_and(is_terminal_phase);
-        if self.was_deleted && !pod.metadata().is_deleting() && !has_ended {
+        let is_last_run = || pod.status().phase() == PodPhase::Running && restart::runs_once(pod);
+        if self.was_deleted && !pod.metadata().is_deleting() && !has_ended && !is_last_run() {
             self.removed = true;
             self.purge = true;
         }
@@ -268,10 +271,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revived_pod_is_purged_unless_its_end_is_reported() {
+    fn a_revived_pod_is_purged_unless_its_end_is_reported_or_it_cannot_start_again() {
         let live = Pod::default();
         let deleted = Pod::from_json(json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}));
+        let never = |phase: &str, container: isopod_api::Value| {
+            Pod::from_json(
+                json!({"spec": {"restartPolicy": "Never", "containers": [container]}, "status": {"phase": phase}}),
+            )
+        };
+        let (running, pending) = (never("Running", json!({})), never("Pending", json!({})));
+        let restarting = never("Running", json!({"restartPolicy": "Always"}));
         for (was_deleted, pod, phase, wanted) in [
+            (true, &running, "Running", false),
+            (true, &pending, "Running", true),
+            (true, &restarting, "Running", true),
             (true, &live, "Running", true),
             (true, &live, "Failed", false),
             (true, &deleted, "Running", false),

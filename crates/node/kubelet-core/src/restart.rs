@@ -5,7 +5,7 @@
 
 use isopod_api::view::core::{Container, ContainerRestartRule, Pod};
 
-use crate::spec::Role;
+use crate::spec::{self, Role};
 
 /// A restart policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,6 +79,13 @@ pub fn again(pod: &Pod, role: Role, c: &Container, exit_code: i64) -> bool {
         Policy::OnFailure => exit_code != 0,
         Policy::Never => false,
     }
+}
+
+/// Whether no main container starts again, however it ends.
+pub(crate) fn runs_once(pod: &Pod) -> bool {
+    spec::main(pod).iter().all(|c| {
+        Policy::of_container(pod, Role::Main, c) == Policy::Never && c.restart_policy_rules().is_empty()
+    })
 }
 
 /// Whether a container is restarted after the kubelet killed it for a failed probe or a changed spec.
