@@ -69,9 +69,7 @@ impl PodBackoffs {
                 Change::Updated { old, new } => (old, Some(new.as_ref())),
                 Change::Deleted(old) => (old, None),
             };
-            if let Some(relief) = Relief::of_pod(old, new) {
-                shared.0.lock().relieve(node(change.object()), || Some(relief), queue, &context);
-            }
+            shared.0.lock().relieve(node(change.object()), || Relief::of_pod(old, new), queue, &context);
             if let Some(new) = new
                 && PodBackoff::concerns(old, new)
                 && let Some(key) = owner_key::<O, Pod>(new)

@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use isopod_api::Value;
 use isopod_api::kind::ApiObject;
+use isopod_api::resource_list::ResourceList;
 use isopod_api::view::core::{Node, Pod, PodCondition, PodPhase};
+use isopod_api::view::{Amount, Dict};
 use isopod_backoff::Exponential;
 use jiff::Timestamp;
 
@@ -45,7 +47,7 @@ pub type SlotOf = fn(&Pod) -> &str;
 /// A change on a node that may remove the reason why pods end there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relief {
-    /// A pod has released its resources and ports.
+    /// A pod has released its resources and ports, or a resize has released some.
     Room,
     /// The node has appeared, or admits other pods.
     Node,
@@ -55,7 +57,9 @@ impl Relief {
     /// The relief from a change of any pod. `new` is absent if the pod is gone.
     pub fn of_pod(old: &Pod, new: Option<&Pod>) -> Option<Self> {
         let has_left = new.is_none_or(|new| pods::is_terminal(new) && !pods::is_terminal(old));
-        (has_left && !is_rejected(new.unwrap_or(old))).then_some(Self::Room)
+        let has_released =
+            (has_left && !is_rejected(new.unwrap_or(old))) || new.is_some_and(|new| has_shrunk(old, new));
+        has_released.then_some(Self::Room)
     }
 
     /// The relief from a change of a node. `old` is absent if the node is new.
@@ -296,6 +300,21 @@ pub(crate) fn is_rejected(pod: &Pod) -> bool {
     pods::phase(pod) == PodPhase::Failed
         && (pod.status().container_statuses().is_empty()
             || (pod.status().message().starts_with("Pod was rejected") && has_no_container()))
+}
+
+/// Whether a kubelet has lowered what it allocates to a pod. A lower request in the spec frees nothing until then.
+fn has_shrunk(old: &Pod, new: &Pod) -> bool {
+    fn allocations(pod: &Pod) -> impl Iterator<Item = &Dict<Amount>> {
+        let containers =
+            pod.status().container_statuses().iter().chain(pod.status().init_container_statuses());
+        std::iter::once(pod.status().allocated_resources())
+            .chain(containers.map(|one| one.allocated_resources()))
+    }
+    // Most pods are not being resized, and comparing is cheaper than parsing.
+    allocations(old).zip(allocations(new)).filter(|(old, new)| old != new).any(|(old, new)| {
+        let (old, new) = (ResourceList::parse(Some(old)), ResourceList::parse(Some(new)));
+        new.iter().any(|(name, after)| old.get(name).is_some_and(|before| after < before))
+    })
 }
 
 /// Whether a pod was rejected because other pods hold what it needs.

@@ -186,3 +186,18 @@ fn rejected_pods_restore_the_delay_and_one_event_reports_it() {
     );
     assert_eq!(pass(), "requeue 15s\n");
 }
+
+#[test]
+fn resize_is_a_relief_once_less_is_allocated() {
+    let of_pod: fn(Value) -> Value = |status| status;
+    let of_container = |status: Value| json!({"containerStatuses": [status]});
+    let of_sidecar = |status: Value| json!({"initContainerStatuses": [status]});
+    for place in [of_pod, of_container, of_sidecar] {
+        let sized = |list: Value| pod(0, &json!({"status": place(json!({"allocatedResources": list}))}));
+        let old = sized(json!({"cpu": "1"}));
+        for (cpu, relief) in [("100m", Some(Relief::Room)), ("1", None), ("1000m", None), ("2", None)] {
+            assert_eq!(Relief::of_pod(&old, Some(&sized(json!({"cpu": cpu})))), relief, "{cpu}");
+        }
+        assert_eq!(Relief::of_pod(&old, Some(&sized(json!({})))), None);
+    }
+}
