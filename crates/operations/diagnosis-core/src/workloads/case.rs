@@ -56,6 +56,11 @@ pub(super) fn members(pod: &Pod) -> impl Iterator<Item = Member<'_>> {
     })
 }
 
+pub(super) fn host_ports(pod: &Pod) -> Vec<i64> {
+    let ports = pod.spec().containers().iter().flat_map(|one| one.ports().iter());
+    ports.filter_map(|port| port.json()["hostPort"].as_i64()).collect()
+}
+
 impl<'f> Case<'_, 'f> {
     pub(super) fn namespace(&self) -> &str {
         self.pod.metadata().namespace()

@@ -29,7 +29,10 @@ pub(crate) fn object(subject: &Subject, facts: &Facts) -> Vec<Step> {
     let (pods, mut steps) = match has_pods.then(|| pods_of(subject, facts)) {
         Some(Err(why)) => (Vec::new(), vec![Step::unchecked(subject.clone(), "the pods", &why)]),
         Some(Ok(Some(pods))) => {
-            let steps = pod::explain(&scope, &pods);
+            let steps = match Resource::PODS.has(subject) {
+                true => pod::explain(&scope, &pods),
+                false => pod::explain_needed(&scope, &pods),
+            };
             (pods, steps)
         }
         _ => Default::default(),
@@ -72,7 +75,13 @@ pub(crate) fn object(subject: &Subject, facts: &Facts) -> Vec<Step> {
 /// The first step of a chain. If it is the only one, it tells what was checked.
 fn summary(subject: &Subject, object: &Value, pods: &[&Pod], is_alone: bool) -> Step {
     let active = pods.iter().filter(|pod| !is_terminal(pod)).count();
-    let ready = pods.iter().filter(|pod| is_ready(pod)).count();
+    let staying =
+        || pods.iter().filter(|pod| !is_terminal(pod) && !pod.metadata().deletion_timestamp().is_set());
+    let ready = staying().filter(|pod| is_ready(pod)).count();
+    // A rollout has more pods than replicas.
+    let replicas =
+        object["spec"]["replicas"].as_i64().filter(|count| *count > 0 && resource_of(subject).is_some());
+    let wanted = replicas.and_then(|count| usize::try_from(count).ok()).unwrap_or_else(|| staying().count());
     let message = if condition(object, "Complete", "True").is_some()
         || object["status"]["phase"] == "Succeeded"
     {
@@ -81,11 +90,7 @@ fn summary(subject: &Subject, object: &Value, pods: &[&Pod], is_alone: bool) -> 
         format!("{subject} is bound")
     } else if condition(object, "Ready", "True").is_some() {
         format!("{subject} is ready")
-    } else if active > 0 && !Resource::PODS.has(subject) {
-        // A rollout has more pods than replicas.
-        let replicas =
-            object["spec"]["replicas"].as_i64().filter(|count| *count > 0 && resource_of(subject).is_some());
-        let wanted = replicas.and_then(|count| usize::try_from(count).ok()).unwrap_or(active);
+    } else if active > 0 && wanted > 0 && !Resource::PODS.has(subject) {
         let message = format!("{subject} has {} of {wanted} pods ready", ready.min(wanted));
         if ready < wanted {
             return Step::waiting(Cause::new("PodsNotReady"), subject.clone(), message);

@@ -13,7 +13,7 @@ pub(crate) fn survey(namespace: Option<&str>, facts: &Facts) -> Vec<Step> {
     let scope = Scope::new(facts, namespace);
     let mut unread = None;
     let mut steps = match facts.list::<Pod>(&Resource::PODS, namespace) {
-        Ok(pods) => pod::explain(&scope, &pods),
+        Ok(pods) => pod::explain_needed(&scope, &pods),
         Err(why) => vec![Step::unchecked(None, "the pods", &why)],
     };
     // Nodes and namespaces concern one namespace only through its pods.

@@ -7,6 +7,7 @@ use isopod_api::view::core::{Node, Pod};
 use isopod_rules::pod::{is_ready, is_terminal};
 
 use super::case::{Case, members};
+use super::kinds::find;
 use super::scope::{Scope, condition, owner_of};
 use super::text::quote;
 use super::{
@@ -18,6 +19,30 @@ use crate::{Resource, Step, Subject, Unknown, Verdict};
 const CREATION_MAX: i64 = 600;
 /// Seconds in which a node that is up reports a pod's state.
 const REPORT_MAX: i64 = 60;
+
+/// Explains the pods of workloads, without the ended ones that nothing has to replace.
+pub(super) fn explain_needed(scope: &Scope, pods: &[&Pod]) -> Vec<Step> {
+    let needed: Vec<&Pod> = pods.iter().copied().filter(|pod| !is_left_over(scope, pod)).collect();
+    explain(scope, &needed)
+}
+
+/// Whether a pod has ended, and all replicas of its owner are ready. The other controllers delete or count such pods.
+fn is_left_over(scope: &Scope, pod: &Pod) -> bool {
+    let owner = || match owner_of(pod.json())? {
+        owner if Resource::REPLICA_SETS.has(&owner) => scope.parent(pod.json()).ok()?,
+        owner if Resource::REPLICATION_CONTROLLERS.has(&owner) => find(&owner, scope.facts).ok()?,
+        _ => None,
+    };
+    is_kept_failure(pod)
+        && owner().is_some_and(|owner| {
+            let ready = owner["status"]["readyReplicas"].as_i64().unwrap_or(0);
+            owner["spec"]["replicas"].as_i64().is_some_and(|wanted| ready >= wanted)
+        })
+}
+
+fn is_kept_failure(pod: &Pod) -> bool {
+    pod.status().phase().text() == "Failed" && !pod.metadata().deletion_timestamp().is_set()
+}
 
 pub(super) fn explain(scope: &Scope, pods: &[&Pod]) -> Vec<Step> {
     let (fine, suspects): (Vec<&Pod>, Vec<&Pod>) = pods.iter().partition(|pod| is_fine(scope, pod));
@@ -35,6 +60,10 @@ pub(super) fn explain(scope: &Scope, pods: &[&Pod]) -> Vec<Step> {
         let newest = newest_fine.entry(scope.owner(pod)).or_insert(None);
         *newest = pod.metadata().creation_timestamp().get().max(*newest);
     }
+    let is_outdated = |pod: &Pod, owner: &Subject| {
+        revision::of(scope, pod)
+            .is_some_and(|own| current.get(owner).is_some_and(|newest| Some(own) < *newest))
+    };
     let mut groups = BTreeMap::<(Subject, String), Vec<&Pod>>::new();
     for pod in suspects {
         let owner = scope.owner(pod);
@@ -48,6 +77,9 @@ pub(super) fn explain(scope: &Scope, pods: &[&Pod]) -> Vec<Step> {
                 .flatten()
                 .is_some_and(|job| workload::job_failed::is_history(scope, job))
         };
+        if is_kept_failure(pod) && is_outdated(pod, &owner) {
+            continue;
+        }
         if !(is_terminal(pod) && (is_replaced || is_history())) {
             let case = Case { scope, pod, owner };
             let state = state(&case);
@@ -56,10 +88,8 @@ pub(super) fn explain(scope: &Scope, pods: &[&Pod]) -> Vec<Step> {
     }
     let steps = groups.into_iter().filter_map(|((owner, _), pods)| {
         let pod = pods.iter().min_by_key(|pod| pod.metadata().creation_timestamp().get())?;
-        let is_outdated = revision::of(scope, pod)
-            .is_some_and(|own| current.get(&owner).is_some_and(|newest| Some(own) < *newest));
         let case = Case { scope, pod, owner };
-        let mut step = cause(&case, is_outdated);
+        let mut step = cause(&case, is_outdated(pod, &case.owner));
         if step.verdict == Verdict::Problem && node::of_pod(&case).is_none() {
             step = revision::offering_undo(&case, immutable::advising(&case, step));
         }

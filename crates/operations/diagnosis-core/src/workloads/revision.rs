@@ -25,7 +25,7 @@ pub(super) fn of_set(set: &Value) -> Option<u64> {
 }
 
 /// The ready pods of the same Deployment that have an older template.
-fn predecessors<'f>(case: &Case<'_, 'f>) -> Vec<&'f Pod> {
+pub(super) fn predecessors<'f>(case: &Case<'_, 'f>) -> Vec<&'f Pod> {
     let scope = case.scope;
     let Some(own) = of(scope, case.pod).filter(|own| *own > 1) else { return Vec::new() };
     let mut pods = scope.facts.list::<Pod>(&Resource::PODS, Some(case.namespace())).unwrap_or_default();

@@ -4,7 +4,7 @@ use isopod_api::{Value, json};
 use isopod_rules::sockets::{Socket, Transport};
 
 use super::examples::{EARLIER, ask, event, object, survey, unscheduled, waiting, web};
-use super::tests::{assert_has, condition, of_revision, ready, with_metadata};
+use super::tests::{assert_has, condition, of_revision, owned, ready, with_metadata};
 use crate::world::World;
 use crate::{Fact, Inquiry, Need, Resource};
 
@@ -108,4 +108,44 @@ fn pod_tells_of_a_node_that_cannot_be_read() {
     );
     assert_has(&answer(new, "NodeNotReady"), "is starting the containers");
     assert_has(&survey([stranded(), node(json!({}))]), "node n1 reports no reason");
+}
+
+/// A pod that is newer than the ready ones.
+fn rejected() -> Value {
+    let pod = object("Pod", "extra", json!({}), json!({"phase": "Failed", "reason": "NodePorts"}));
+    with_metadata(pod, "creationTimestamp", json!(crate::world::NOW))
+}
+
+#[test]
+fn failed_pod_is_a_problem_of_its_owner_only_while_a_replica_is_missing() {
+    for (version, resource) in
+        [("apps/v1", Resource::REPLICA_SETS), ("v1", Resource::REPLICATION_CONTROLLERS)]
+    {
+        for (wanted, ready, is_problem) in [(2, 1, true), (1, 1, false), (0, 0, false)] {
+            let owner =
+                object(&resource.kind, "web", json!({"replicas": wanted}), json!({"readyReplicas": ready}));
+            let world = World::new([owner, owned(rejected(), version, &resource.kind, "web")]);
+            for answer in [ask(&world), world.ask(&Inquiry::Object(resource.subject("shop", "web")))] {
+                assert_eq!(answer.contains("PodFailed"), is_problem, "{answer}");
+            }
+            assert_has(&world.ask(&Inquiry::Object(Resource::PODS.subject("shop", "extra"))), "PodFailed");
+        }
+    }
+}
+
+#[test]
+fn failed_pods_of_a_replaced_template_are_not_mentioned() {
+    let rest = [node(json!({})), deployment(1)];
+    let world = World::new([of_revision(rejected(), "2"), of_revision(ready(json!({})), "3"), rest].concat());
+    let answer = world.ask(&Inquiry::Object(Resource::DEPLOYMENTS.subject("shop", "web")));
+    assert_eq!(answer, "ok: Deployment shop/web has 1 of 1 pods ready\n");
+}
+
+#[test]
+fn terminating_pod_does_not_count_as_ready() {
+    for (replicas, summary) in [(1, "has 0 of 1 pods ready"), (0, "ok: Deployment shop/web exists")] {
+        let pod = with_metadata(ready(json!({})), "deletionTimestamp", json!(crate::world::NOW));
+        let world = World::new([of_revision(pod, "1"), [node(json!({})), deployment(replicas)]].concat());
+        assert_has(&world.ask(&Inquiry::Object(Resource::DEPLOYMENTS.subject("shop", "web"))), summary);
+    }
 }

@@ -20,7 +20,8 @@ pub(in crate::workloads) fn check(case: &Case) -> Option<Step> {
         reason => case.problem(
             "PodFailed",
             format!("the node ended the pod ({reason}): {message}"),
-            "remove that reason, and create the pod again",
+            super::rejected::advice(status.message(), case.pod.spec().node_name(), Some(case))
+                .unwrap_or_else(|| "remove that reason, and create the pod again".to_owned()),
         ),
     })
 }

@@ -3,6 +3,7 @@
 pub(super) mod evicted;
 mod not_found;
 pub(super) mod not_ready;
+pub(super) mod rejected;
 
 use isopod_api::view::View;
 use isopod_api::view::core::Node;

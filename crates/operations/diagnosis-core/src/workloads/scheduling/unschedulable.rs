@@ -3,7 +3,7 @@
 use isopod_api::view::View;
 use isopod_api::view::core::Pod;
 
-use crate::workloads::case::Case;
+use crate::workloads::case::{Case, host_ports};
 use crate::workloads::revision;
 use crate::{Resource, Step};
 
@@ -52,10 +52,6 @@ pub(super) fn constraint(case: &Case, message: &str) -> Option<Step> {
         return Some(case.waiting("Starting", "the pod waits for its predecessor to end"));
     }
     let step = case.problem(cause, text, hint);
-    let host_ports = |pod: &Pod| -> Vec<i64> {
-        let ports = pod.spec().containers().iter().flat_map(|one| one.ports().iter());
-        ports.filter_map(|port| port.json()["hostPort"].as_i64()).collect()
-    };
     Some(match mark {
         "free ports" => revision::deadlocked(case, step, "host port", |old| {
             host_ports(old).iter().any(|port| host_ports(case.pod).contains(port))

@@ -8,6 +8,7 @@ use isopod_api::view::core::{Event, Pod};
 use isopod_rules::pod::is_terminal;
 
 use crate::workloads::case::Case;
+use crate::workloads::node::rejected;
 use crate::workloads::revision;
 use crate::workloads::scope::{Scope, owner_of, seen};
 use crate::workloads::text::{between, quote};
@@ -60,7 +61,7 @@ pub(super) fn check(
     // A survey comes to a Deployment, and then to its ReplicaSet.
     let is_reported =
         steps.iter().any(|step| step.cause == Some(BACK_OFF) && step.subject.as_ref() == Some(subject));
-    (!is_outdated && !is_reported).then(|| explain(scope, subject, &wait))
+    (!is_outdated && !is_reported).then(|| explain(scope, subject, object, &wait))
 }
 
 fn newest_set<'f>(scope: &Scope<'f>, deployment: &Subject) -> Option<&'f Value> {
@@ -90,13 +91,19 @@ fn parse<'f>(scope: &Scope<'f>, subject: &Subject, event: &'f Event) -> Option<W
     pod.is_none_or(has_ended).then_some(Wait { seconds, name, pod, reason })
 }
 
-fn explain(scope: &Scope, subject: &Subject, wait: &Wait) -> Step {
+fn explain(scope: &Scope, subject: &Subject, object: &Value, wait: &Wait) -> Step {
     let Wait { seconds, name, pod, reason } = *wait;
     let is_evicted = pod.is_some_and(|pod| pod.status().reason() == "Evicted");
     let rejection = reason.strip_prefix("Pod was rejected: ");
+    let case = pod.map(|pod| Case { scope, pod, owner: subject.clone() });
+    let node = pod.unwrap_or_else(|| object["spec"]["template"].view()).spec().node_name();
+    let specific = rejection.and_then(|message| rejected::advice(message, node, case.as_ref()));
     let (end, advice) = match rejection {
         Some(_) if is_evicted => ("was rejected by its node", "free that resource on the node"),
-        Some(_) => ("was rejected by its node", "correct that in the pod template, or on the node"),
+        Some(_) => (
+            "was rejected by its node",
+            specific.as_deref().unwrap_or("correct that in the pod template, or on the node"),
+        ),
         None if is_evicted => {
             ("was evicted", "raise the pod's requests and limits for that resource, or free it on the node")
         }
@@ -124,8 +131,8 @@ fn explain(scope: &Scope, subject: &Subject, wait: &Wait) -> Step {
     };
     let step = Step::problem(BACK_OFF, subject.clone(), message)
         .with_hint(format!("{advice}; {retry} ends the wait"));
-    match pod {
-        Some(pod) => revision::offering_undo(&Case { scope, pod, owner: subject.clone() }, step),
+    match &case {
+        Some(case) => revision::offering_undo(case, step),
         None => step,
     }
 }
@@ -151,7 +158,7 @@ mod tests {
     use isopod_api::{Value, json};
 
     use crate::workloads::examples::{EARLIER, event, object, survey};
-    use crate::workloads::tests::{owned, with_metadata};
+    use crate::workloads::tests::{assert_has, of_revision, owned, ready, with_metadata};
     use crate::world::World;
     use crate::{Inquiry, Resource};
 
@@ -192,6 +199,37 @@ mod tests {
                   hint: correct that in the pod template, or on the node; fixing the node, a new template or `kubectl -n shop delete pod web-0` ends the wait
             "#]]
             .assert_eq(&survey([workload(kind, status), failed, back_off("web", REJECTED)]));
+        }
+    }
+
+    #[test]
+    fn advice_for_a_rejection_names_the_node() {
+        for (reason, advice) in [
+            ("Predicate NodePorts failed: x", "end the pod that holds the host port on node n1"),
+            ("Predicate NodeAffinity failed: x", "label node n1"),
+            ("Predicate TaintToleration failed: x", "remove the `NoExecute` taint of node n1"),
+            ("Node didn't have enough resource: cpu, x", "lower the request of cpu, free it on node n1"),
+            ("Node didn't have enough resource: pods, x", "remove other pods from node n1"),
+        ] {
+            let mut set = workload("ReplicaSet", json!({}));
+            set["spec"]["template"] = json!({"spec": {"nodeName": "n1"}});
+            assert_has(&survey([set, back_off("web", &format!("Pod was rejected: {reason}"))]), advice);
+        }
+    }
+
+    #[test]
+    fn host_port_of_an_old_pod_on_the_same_node_needs_another_strategy() {
+        for (node, advice) in [
+            ("n1", "web-1 holds the host port on node n1: set `maxSurge: 0"),
+            ("n2", "end the pod that holds the host port on node n2"),
+        ] {
+            let mut old = ready(json!({}));
+            old["spec"]["containers"][0]["ports"] = json!([{"hostPort": 80}]);
+            let mut new = owned(pod("ReplicaSet", "Failed", "NodePorts"), "apps/v1", "ReplicaSet", "web-b");
+            new["spec"] = json!({"nodeName": node, "containers": [{"ports": [{"hostPort": 80}]}]});
+            let event = back_off("web-b", "Pod was rejected: Predicate NodePorts failed: x");
+            let rest = [new, set("web-b", "2"), workload("Deployment", json!({})), event];
+            assert_has(&survey(of_revision(old, "1").into_iter().chain(rest)), advice);
         }
     }
 

@@ -59,13 +59,20 @@ pub(super) fn check(scope: &Scope, subject: &Subject, object: &Value) -> Option<
             problem(cause, format!("pods cannot be created: {level}\"")).with_details(fields).with_hint(hint),
         );
     }
-    let step = problem(cause, format!("pods cannot be created: {}", quote(reason)));
-    Some(match cause == "QuotaExceeded" && is_surging(object.view()) {
-        true => step.with_hint(format!(
-            "the old pods hold quota during the rollout: {REPLACE_FIRST}, or raise the ResourceQuota"
-        )),
-        false => step.with_hint(hint),
-    })
+    if !matches!(cause, "QuotaExceeded" | "QuotaNeedsRequests" | "LimitRangeViolated") {
+        return Some(problem(cause, format!("pods cannot be created: {}", quote(reason))).with_hint(hint));
+    }
+    let hint = match cause == "QuotaExceeded" && is_surging(object.view()) {
+        true => {
+            format!("the old pods hold quota during the rollout: {REPLACE_FIRST}, or raise the ResourceQuota")
+        }
+        false => hint.to_owned(),
+    };
+    // The message has the numbers of a quota or LimitRange that may have changed since.
+    let step = problem(cause, format!("the last attempt to create a pod was refused: {}", quote(reason)));
+    Some(step.with_hint(format!(
+        "{hint}; the controller retries with a back-off, and this refusal shows until then"
+    )))
 }
 
 /// Whether a Deployment has all its pods, and needs one more for its rollout.
@@ -116,8 +123,8 @@ mod tests {
             })
             .concat();
         expect![[r#"
-            problem QuotaExceeded: pods cannot be created: exceeded quota: small
-              hint: lower the requests or the replicas, or raise the ResourceQuota
+            problem QuotaExceeded: the last attempt to create a pod was refused: exceeded quota: small
+              hint: lower the requests or the replicas, or raise the ResourceQuota; the controller retries with a back-off, and this refusal shows until then
             problem ServiceAccountNotFound: ServiceAccount robot does not exist
               fix: kubectl -n shop create serviceaccount robot
         "#]]
