@@ -10,7 +10,7 @@ use isopod_rules::host_ports::HostPort;
 use isopod_rules::pod::is_terminal;
 use isopod_rules::resources;
 
-use super::author;
+use super::predicates::author;
 use super::scheduling::shares_port;
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Component, ContainerChange, Occurrence, World, describe, node_name};

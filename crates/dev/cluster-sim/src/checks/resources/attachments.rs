@@ -12,8 +12,8 @@ use isopod_rules::node::is_ready;
 use isopod_rules::pod::is_terminal;
 
 use super::knowledge::{Changes, Disruptions};
+use super::predicates::{has_kubelet, is_active};
 use super::volumes::{claim_names, is_of_driver};
-use super::{has_kubelet, is_active};
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Component, ContainerChange, Occurrence, World, describe, node_name};
 

@@ -5,7 +5,7 @@ use isopod_api::view::View;
 use isopod_api::view::core::{Container, ContainerStatus, Node, Pod, RestartPolicy};
 use isopod_rules::pod::{condition, is_ready, long_running};
 
-use super::{has_kubelet, is_active};
+use super::predicates::{has_kubelet, is_active};
 use crate::checks::{Check, Verdict, require};
 use crate::program::{MISSING_IMAGE, Program};
 use crate::world::{ContainerChange, Occurrence, RunningContainer, World, describe, node_name};

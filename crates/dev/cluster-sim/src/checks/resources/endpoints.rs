@@ -16,7 +16,7 @@ use isopod_api::well_known::{ENDPOINT_SLICE_CONTROLLER, ENDPOINT_SLICE_MANAGED_B
 use isopod_rules::labels::{includes, service_selector};
 use isopod_rules::pod::{is_ready, is_terminal, long_running};
 
-use super::accepts;
+use super::predicates::accepts;
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Occurrence, World, describe};
 

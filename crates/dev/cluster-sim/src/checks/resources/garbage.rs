@@ -9,7 +9,7 @@ use isopod_api::{Value, facts};
 use jiff::Timestamp;
 
 use super::knowledge::{Changes, Disruptions};
-use super::{drops_finalizer, has_kubelet};
+use super::predicates::{drops_finalizer, has_kubelet};
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Component, Occurrence, Verb, World, Write, describe, kind_of};
 

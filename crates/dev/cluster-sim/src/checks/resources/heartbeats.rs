@@ -12,8 +12,8 @@ use isopod_rules::node::condition_status;
 use isopod_rules::pod::is_ready;
 use jiff::Timestamp;
 
-use super::author;
 use super::knowledge::Changes;
+use super::predicates::author;
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Component, Occurrence, World, describe};
 

@@ -13,20 +13,16 @@ mod heartbeats;
 mod knowledge;
 mod namespaces;
 mod nodes;
+mod predicates;
 mod promptness;
 mod quotas;
 mod scheduling;
 mod volumes;
 
-use isopod_api::kind::ApiObject;
-use isopod_api::view::core::{Namespace, Pod, ResourceQuota};
-use isopod_rules::pod::is_terminal;
-
 use self::promptness::Prompt;
 use super::Check;
 #[cfg(test)]
 use super::scene;
-use crate::world::{Component, World, Write, node_name};
 
 const PROMPT_NODES: &[&str] = &["cordon-matches-taint", "node-has-pod-cidr", "ready-node-is-untainted"];
 const PROMPT_VOLUMES: &[&str] = &[
@@ -66,45 +62,4 @@ pub(super) fn all() -> Vec<Box<dyn Check>> {
         Box::new(Prompt::new(endpoints::ServiceEndpoints, PROMPT_ENDPOINTS)),
         Box::<quotas::Quotas>::default(),
     ]
-}
-
-/// The process that asked for a write.
-fn author(write: &Write) -> Option<Component> {
-    write.sender().map(|sender| sender.component)
-}
-
-fn is_by_user(write: &Write) -> bool {
-    author(write) == Some(Component::User)
-}
-
-/// Whether a write removes a finalizer, perhaps with the object.
-fn drops_finalizer(write: &Write, finalizer: &str) -> bool {
-    let [before, after] = [&write.old, &write.new]
-        .map(|state| state.as_ref().is_some_and(|object| object.metadata().finalizers().contains(finalizer)));
-    before && !after
-}
-
-/// Whether a write gives a pod its node, by a binding or at its creation.
-fn places(old: Option<&Pod>, new: &Pod) -> bool {
-    old.is_none_or(|old| old.spec().node_name().is_empty()) && !new.spec().node_name().is_empty()
-}
-
-/// Whether a pod has neither finished nor been deleted.
-fn is_active(pod: &Pod) -> bool {
-    !is_terminal(pod) && !pod.metadata().is_deleting()
-}
-
-/// Whether the node is one of the simulated machines, and not only an object.
-fn has_kubelet(node: &str, world: &World) -> bool {
-    (0..world.setup.nodes).any(|number| node_name(number) == node)
-}
-
-/// Whether nothing but a fault can keep a controller from creating an object of a resource in a namespace.
-fn accepts(namespace: &str, resource: &str, world: &World) -> bool {
-    let limits = |name: &str| {
-        name.contains(resource) || resource == "persistentvolumeclaims" && name.contains("storage")
-    };
-    let mut quotas = world.objects.all::<ResourceQuota>().filter(|quota| quota.namespace() == namespace);
-    world.objects.get::<Namespace>("", namespace).is_some_and(|found| !found.metadata().is_deleting())
-        && !quotas.any(|quota| quota.spec().hard().keys().any(limits))
 }

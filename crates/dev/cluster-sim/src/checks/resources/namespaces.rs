@@ -9,7 +9,7 @@ use isopod_api::view::core::{Namespace, ServiceAccount};
 use jiff::Timestamp;
 
 use super::knowledge::Changes;
-use super::{accepts, is_by_user};
+use super::predicates::{accepts, is_by_user};
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Occurrence, World, describe, kind_of};
 

@@ -10,7 +10,7 @@ use isopod_rules::{node, pod, taints};
 use jiff::Timestamp;
 
 use super::knowledge::Changes;
-use super::{has_kubelet, is_active};
+use super::predicates::{has_kubelet, is_active};
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Occurrence, World, describe};
 

@@ -19,8 +19,8 @@ use jiff::Timestamp;
 
 use super::knowledge::{Changes, Disruptions};
 use super::nodes::UNSCHEDULABLE;
+use super::predicates::{author, places};
 use super::volumes::claim_names;
-use super::{author, places};
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Component, Occurrence, World, Write, describe};
 

@@ -13,7 +13,7 @@ use isopod_rules::pod::is_terminal;
 use isopod_rules::volumes::{PROVISIONED_BY, SELECTED_NODE, claim_name, waits_for_pod};
 
 use super::knowledge::Changes;
-use super::{accepts, drops_finalizer, is_active, is_by_user, places};
+use super::predicates::{accepts, drops_finalizer, is_active, is_by_user, places};
 use crate::checks::{Check, Verdict, require};
 use crate::nodes::{CLASS_IMMEDIATE, CLASS_ZONAL};
 use crate::world::{Occurrence, World, Write, describe};
