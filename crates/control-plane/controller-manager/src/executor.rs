@@ -177,7 +177,7 @@ impl Executor {
 
     async fn action(&self, action: &Action) -> Result<Value, ApiError> {
         if let Some(guard) = &action.guard {
-            self.check(guard).await?;
+            self.check(guard, &action.write).await?;
         }
         // Without `managedFields`, as in the informers' caches, from which these objects otherwise come.
         match request::send(&self.client, &action.write).await? {
@@ -191,11 +191,7 @@ impl Executor {
     }
 
     /// Checks a guard with a live read, since the cache may be stale.
-    async fn check(&self, guard: &Guard) -> Result<(), ApiError> {
-        let meta = match request::metadata(&self.client, &guard.target).await {
-            Err(error) if guard.gone && error.is_not_found() => return Ok(()),
-            meta => meta?,
-        };
+    async fn check(&self, guard: &Guard, write: &Write) -> Result<(), ApiError> {
         let place = guard.target.namespace.as_deref().unwrap_or_default();
         let name = &guard.target.name;
         let refuse = |message: String| ApiError {
@@ -203,6 +199,14 @@ impl Executor {
             reason: Reason::Unknown,
             message,
             namespace_terminating: false,
+        };
+        let meta = match request::metadata(&self.client, &guard.target).await {
+            Err(error) if guard.gone && error.is_not_found() => return Ok(()),
+            // An action that tolerates a 404 does so only for the object that it writes.
+            Err(error) if error.is_not_found() && guard.target != *write.target() => {
+                return Err(refuse(error.message));
+            }
+            meta => meta?,
         };
         let uid = meta.uid();
         if guard.gone {
@@ -237,6 +241,7 @@ mod tests {
 
     use isopod_api::json;
     use isopod_api::view::core::Pod;
+    use isopod_controller_manager_core::meta::alive;
     use isopod_controller_manager_core::plan::Tolerate;
 
     use super::*;
@@ -250,6 +255,24 @@ mod tests {
         fn write_succeeded(&self, _: &Write, _: &Value) {}
         fn write_failed(&self, _: &Write) {
             self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_guard_that_finds_nothing_is_tolerated_only_for_the_written_object() {
+        const MISSING: &str = r#"{"kind": "Status", "apiVersion": "v1", "status": "Failure", "code": 404,
+            "reason": "NotFound", "message": "not found"}"#;
+        let server = tower::service_fn(|_: http::Request<kube::client::Body>| {
+            let mut response = http::Response::new(kube::client::Body::from(MISSING.as_bytes().to_vec()));
+            *response.status_mut() = http::StatusCode::NOT_FOUND;
+            std::future::ready(Ok::<_, std::convert::Infallible>(response))
+        });
+        let executor = Executor::new(kube::Client::new(server, "d"), "test");
+        let pod = |name: &str| Pod::from_json(json!({"metadata": {"namespace": "d", "name": name}}));
+        for (guarded, fails) in [("written", false), ("owner", true)] {
+            let delete = Action::delete(&pod("written")).guarded(alive(&pod(guarded)));
+            let plan = Plan { steps: vec![Step::One(delete)], ..Plan::nothing() };
+            assert_eq!(executor.run(plan, &Unobserved).await.failure.is_some(), fails);
         }
     }
 
