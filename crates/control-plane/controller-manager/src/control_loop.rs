@@ -26,7 +26,7 @@ use crate::executor::{Executor, SyncResult};
 use crate::own_writes::OwnWrites;
 use crate::pacing::Pacing;
 pub(crate) use owners::owner_key;
-use owners::{Creators, observe};
+use owners::{Creators, Deleters, observe, observe_deletion};
 use relists::Relists;
 use shares::WorkerShares;
 pub(crate) use worker::Progress;
@@ -44,6 +44,7 @@ pub(crate) struct ControlLoop {
     pub(crate) queue: WorkQueue<ObjectKey>,
     expectations: Arc<Expectations<ObjectKey>>,
     creators: Arc<Creators>,
+    deleters: Arc<Deleters>,
     owned: HashSet<Resource>,
     synced: Vec<Wait>,
     /// Informers refer to these weakly, because they outlive a loop that loses the leader election.
@@ -68,6 +69,7 @@ impl ControlLoop {
             queue: WorkQueue::new(queue),
             expectations: Arc::default(),
             creators: Arc::default(),
+            deleters: Arc::default(),
             owned: HashSet::new(),
             synced: Vec::new(),
             handlers: Vec::new(),
@@ -202,9 +204,13 @@ impl ControlLoop {
         self.relists.track(Resource::of::<K>(), informer.position());
         self.owned.insert(Resource::of::<K>());
         let (expectations, creators) = (self.expectations.clone(), self.creators.clone());
+        let deleters = self.deleters.clone();
         self.on(informer, move |queue, change| {
             let object = change.object();
             observe::<O, K>(&expectations, &creators, change);
+            if let Some(deleter) = observe_deletion(&expectations, &deleters, change) {
+                queue.add(deleter);
+            }
             if let Change::Updated { old, new } = change {
                 let (was, is) = (owner_key::<O, K>(old), owner_key::<O, K>(new));
                 if was != is
@@ -260,6 +266,7 @@ impl ControlLoop {
             shares: self.shares,
             expectations: self.expectations,
             creators: self.creators,
+            deleters: self.deleters,
             owned: self.owned,
             on_write: self.on_write,
             own_writes: self.own_writes,

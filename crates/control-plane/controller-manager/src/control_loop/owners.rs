@@ -11,6 +11,9 @@ use parking_lot::Mutex;
 /// The UID of the owner for which each key awaits creations, since an owner's name can be used again.
 pub(super) type Creators = Mutex<HashMap<ObjectKey, String>>;
 
+/// The key that awaits the deletion of each UID, since an object can lose its owner before the deletion arrives.
+pub(super) type Deleters = Mutex<HashMap<String, ObjectKey>>;
+
 /// The key of the controlling owner, if that is of kind `O`.
 pub(crate) fn owner_key<O: Object, K: Object>(object: &K) -> Option<ObjectKey> {
     let owner = object.controller()?;
@@ -48,6 +51,23 @@ pub(super) fn observe<O: Object, K: Object>(
     if object.deleting() || matches!(change, Change::Deleted(_)) {
         expectations.deletion_observed(&key, object.uid());
     }
+}
+
+/// Counts a deletion for the key that requested it, whoever owns the object, and returns that key.
+pub(super) fn observe_deletion<K: Object>(
+    expectations: &Expectations<ObjectKey>,
+    deleters: &Deleters,
+    change: &Change<K>,
+) -> Option<ObjectKey> {
+    let gone = match change {
+        Change::Deleted(object) => object,
+        Change::Updated { old, new } if old.uid() != new.uid() => old,
+        _ if change.object().deleting() => change.object(),
+        _ => return None,
+    };
+    let key = deleters.lock().remove(gone.uid())?;
+    expectations.deletion_observed(&key, gone.uid());
+    Some(key)
 }
 
 #[cfg(test)]

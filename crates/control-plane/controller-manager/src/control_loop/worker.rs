@@ -14,7 +14,7 @@ use isopod_controller_manager_core::plan::{ApiError, Plan, Resource, Write};
 use parking_lot::Mutex;
 use tracing::{debug, error};
 
-use super::owners::Creators;
+use super::owners::{Creators, Deleters};
 use super::relists::Relists;
 use super::shares::WorkerShares;
 use crate::executor::{Executor, Observer, SyncResult};
@@ -59,6 +59,7 @@ pub(super) struct Worker {
     pub(super) shares: Option<WorkerShares>,
     pub(super) expectations: Arc<Expectations<ObjectKey>>,
     pub(super) creators: Arc<Creators>,
+    pub(super) deleters: Arc<Deleters>,
     pub(super) owned: HashSet<Resource>,
     pub(super) on_write: Option<OnWrite>,
     pub(super) own_writes: OwnWrites,
@@ -205,7 +206,8 @@ impl Observer for Ledger<'_> {
             }
         }
         if creations > 0 || !deletions.is_empty() {
-            self.worker.expectations.expect(self.key.clone(), creations, deletions);
+            self.worker.expectations.expect(self.key.clone(), creations, deletions.iter().cloned());
+            self.worker.deleters.lock().extend(deletions.into_iter().map(|uid| (uid, self.key.clone())));
             self.worker.relists.expect(self.key);
         }
     }
@@ -238,6 +240,7 @@ impl Ledger<'_> {
         match write {
             Write::Create { .. } => self.worker.expectations.creation_observed(self.key),
             Write::Delete { uid: Some(uid), .. } => {
+                self.worker.deleters.lock().remove(uid);
                 self.worker.expectations.deletion_observed(self.key, uid);
             }
             _ => {}
@@ -253,7 +256,7 @@ mod tests {
     use isopod_client::Change;
     use isopod_controller_manager_core::plan::{Action, Step};
 
-    use super::super::owners::observe;
+    use super::super::owners::{observe, observe_deletion};
     use super::*;
 
     fn worker(work: Work) -> Worker {
@@ -266,6 +269,7 @@ mod tests {
             shares: None,
             expectations: Arc::default(),
             creators: Arc::default(),
+            deleters: Arc::default(),
             owned: HashSet::new(),
             on_write: None,
             own_writes: OwnWrites::default(),
@@ -323,6 +327,23 @@ mod tests {
             assert_eq!(worker.is_settled(&key), is_met);
         }
         assert!(worker.creators.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn the_deletion_of_a_dependent_that_has_lost_its_owner_ends_the_wait() {
+        let orphan = Arc::new(ReplicaSet::from_json(json!({"metadata": {"namespace": "d", "uid": "u"}})));
+        let owned = HashSet::from([Resource::of::<ReplicaSet>()]);
+        let worker = Worker { owned, ..worker(Work::Pure(Box::new(|_, _| Plan::nothing()))) };
+        let key = ObjectKey::new("d", "a");
+        let plan = Plan { steps: vec![Step::One(Action::delete(orphan.as_ref()))], ..Plan::nothing() };
+        Ledger { worker: &worker, key: &key }.starting(&plan);
+        let orphaned = Change::Updated { old: orphan.clone(), new: orphan.clone() };
+        for (change, is_met) in [(orphaned, false), (Change::Deleted(orphan), true)] {
+            let woken = observe_deletion(&worker.expectations, &worker.deleters, &change);
+            assert_eq!(woken.as_ref(), is_met.then_some(&key));
+            assert_eq!(worker.is_settled(&key), is_met);
+        }
+        assert!(worker.deleters.lock().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
