@@ -72,6 +72,13 @@ impl<C: Check> Check for Prompt<C> {
     fn observe(&mut self, occurrence: &Occurrence, world: &World) -> Verdict {
         self.check.observe(occurrence, world)?;
         self.retries.observe(occurrence, world);
+        // A violation that ends and returns between two samples has not lasted.
+        if self.lasting.is_some()
+            && matches!(occurrence, Occurrence::Write(_))
+            && self.check.settled(world).is_ok()
+        {
+            self.lasting = None;
+        }
         if self.sampled.is_some_and(|(at, _)| world.now < at + PERIOD) {
             return Ok(());
         }
@@ -120,6 +127,17 @@ mod tests {
                 scene.write(Component::User, "Lease", named("l"))
             });
             assert_eq!([&verdicts[2], &verdicts[5]], ["", expected]);
+        }
+    }
+
+    #[test]
+    fn a_violation_that_ends_between_samples_has_not_lasted() {
+        let mut scene = Scene::new(Prompt::new(Namespaces::default(), &["default-account-exists"]));
+        for _ in 0..8 {
+            scene.put("Namespace", named("d"));
+            scene.wait();
+            assert_eq!(scene.write(Component::User, "Lease", named("l")), "");
+            assert_eq!(scene.remove(Component::User, "Namespace", "d"), "");
         }
     }
 
