@@ -28,6 +28,8 @@ pub(crate) trait Observer: Sync {
     fn write_succeeded(&self, write: &Write, response: &Value);
     /// The action failed or was not attempted, so the cache will not show it.
     fn write_failed(&self, write: &Write);
+    /// The action was attempted and got this error. One of the other calls for a failure follows.
+    fn write_refused(&self, _: &Write, _: &ApiError) {}
     /// The action failed with an error that it tolerates.
     fn write_tolerated(&self, write: &Write) {
         self.write_failed(write);
@@ -49,6 +51,8 @@ pub(crate) struct SyncResult {
     pub(crate) requeue_after: Option<Duration>,
     /// The first failure that was not tolerated, or that the plan asked to be treated as one.
     pub(crate) failure: Option<String>,
+    /// An update was based on an object that the cache is known to lag behind on. Only its next change helps.
+    pub(crate) awaits_cache: bool,
     /// What the plan and its continuations reported for metrics.
     pub(crate) observations: Vec<Observation>,
 }
@@ -154,6 +158,9 @@ impl Executor {
         let results: Vec<_> = futures::stream::iter(requests).buffered(IN_FLIGHT_MAX).collect().await;
         let mut good = true;
         for (action, result) in actions.iter().zip(results) {
+            if let Err(error) = &result {
+                observer.write_refused(&action.write, error);
+            }
             match &result {
                 Ok(value) => {
                     observer.write_succeeded(&action.write, value);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use isopod_api::Value;
 use isopod_client::ObjectKey;
-use isopod_controller_manager_core::plan::{Resource, Write};
+use isopod_controller_manager_core::plan::{ApiError, Resource, Write};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -56,6 +56,33 @@ impl OwnWrites {
         self.written.lock().entry(key.clone()).or_default().push(write);
     }
 
+    /// Records that an update has found the key's own object gone. Until the cache shows that, its controller would
+    /// replace each dependent that the garbage collector deletes.
+    ///
+    /// Returns whether the update failed because it was based on a version that is known to be outdated.
+    pub(crate) fn refused(&self, key: &ObjectKey, write: &Write, error: &ApiError) -> bool {
+        let Write::Update { target, body, .. } = write else { return false };
+        if !self.caches.contains_key(&target.resource) || !(error.is_gone() || error.is_conflict()) {
+            return false;
+        }
+        let Ok(based_on) = body.value().metadata().resource_version().parse::<u64>() else { return false };
+        let object = ObjectKey::new(target.namespace.as_deref().unwrap_or_default(), &target.name);
+        let is_later = |write: &PendingWrite| {
+            write.resource == target.resource && write.object == object && write.version > based_on
+        };
+        let mut written = self.written.lock();
+        if written.get(key).is_some_and(|pending| pending.iter().any(is_later)) {
+            return true;
+        }
+        let is_gone = error.is_gone() && object == *key;
+        if is_gone {
+            let (resource, version) = (target.resource.clone(), based_on.saturating_add(1));
+            let deletion = PendingWrite { resource, object, version, since: Instant::now() };
+            written.entry(key.clone()).or_default().push(deletion);
+        }
+        is_gone
+    }
+
     /// Forgets the writes that a list has followed, and returns whether there were any. After a restore, the cache
     /// never reaches their versions.
     pub(crate) fn forget_listed(
@@ -90,6 +117,8 @@ mod tests {
     use super::*;
     use isopod_api::json;
     use isopod_api::kind::BuiltInKind;
+    use isopod_api::status::Reason;
+    use isopod_api::view::View as _;
     use isopod_api::view::batch::{CronJob, Job};
     use isopod_controller_manager_core::plan::Action;
     use std::sync::Arc;
@@ -115,6 +144,44 @@ mod tests {
         assert!(!own.seen(&key));
         tokio::time::advance(TIMEOUT + Duration::from_secs(1)).await;
         assert!(own.seen(&key));
+    }
+
+    fn error(code: u16, message: &str) -> ApiError {
+        ApiError { code, reason: Reason::Unknown, message: message.to_owned(), namespace_terminating: false }
+    }
+
+    fn update_at(version: &str) -> Write {
+        let job = json!({"metadata": {"namespace": "d", "name": "j", "resourceVersion": version}});
+        Action::update_status(&Job::from_json(job)).write
+    }
+
+    #[tokio::test]
+    async fn an_object_that_is_gone_waits_until_the_cache_drops_it() {
+        let replaced = "Precondition failed: UID in precondition: a, UID in object meta: b";
+        for (code, message, waits) in
+            [(404, "", true), (409, replaced, true), (409, "", false), (500, "", false)]
+        {
+            let cache = Arc::new(Mutex::new(Some("7".to_owned())));
+            let shown = cache.clone();
+            let mut own = OwnWrites::default();
+            own.track(Resource::of::<Job>(), move |_| shown.lock().clone());
+            let key = ObjectKey::new("d", "j");
+            assert_eq!(own.refused(&key, &update_at("7"), &error(code, message)), waits);
+            assert_eq!(own.seen(&key), !waits);
+            *cache.lock() = None;
+            assert!(own.seen(&key));
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_conflict_with_an_own_write_awaits_the_cache() {
+        let mut own = OwnWrites::default();
+        own.track(Resource::of::<Job>(), |_| Some("7".to_owned()));
+        let key = ObjectKey::new("d", "j");
+        own.wrote(&key, &update_at("7"), &json!({"metadata": {"resourceVersion": "10"}}));
+        for (version, code, awaits) in [("7", 409, true), ("10", 409, false), ("7", 500, false)] {
+            assert_eq!(own.refused(&key, &update_at(version), &error(code, "")), awaits);
+        }
     }
 
     #[tokio::test]

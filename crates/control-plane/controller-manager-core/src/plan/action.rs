@@ -74,6 +74,10 @@ impl ApiError {
     pub fn is_not_found(&self) -> bool {
         self.code == 404
     }
+    /// The written object does not exist, or another one has its name.
+    pub fn is_gone(&self) -> bool {
+        self.is_not_found() || (self.is_conflict() && self.message.contains("UID in precondition"))
+    }
     /// The name is taken.
     pub fn is_already_exists(&self) -> bool {
         self.code == 409 && self.reason == Reason::AlreadyExists

@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::FutureExt;
@@ -88,6 +89,10 @@ impl Worker {
             }
             metrics::observe(self.name, started.elapsed(), &finished);
             match finished.failure {
+                // The cache's next change queues the key. Futile retries would lengthen the back-off of other failures.
+                Some(failure) if finished.awaits_cache => {
+                    debug!(controller = self.name, %key, failure, "failed to reconcile, waiting for the cache");
+                }
                 Some(failure) => {
                     debug!(controller = self.name, %key, failure, "failed to reconcile, retrying");
                     self.retry(&key);
@@ -175,7 +180,9 @@ impl Worker {
             }
             Work::Async(work) => return work(key.clone(), self.executor.clone()).await,
         };
-        self.executor.run(plan, &Ledger { worker: self, key }).await
+        let ledger = Ledger::new(self, key);
+        let finished = self.executor.run(plan, &ledger).await;
+        SyncResult { awaits_cache: ledger.awaits_cache.load(Ordering::Relaxed), ..finished }
     }
 }
 
@@ -183,6 +190,7 @@ impl Worker {
 struct Ledger<'a> {
     worker: &'a Worker,
     key: &'a ObjectKey,
+    awaits_cache: AtomicBool,
 }
 
 impl Observer for Ledger<'_> {
@@ -219,6 +227,12 @@ impl Observer for Ledger<'_> {
         }
     }
 
+    fn write_refused(&self, write: &Write, error: &ApiError) {
+        if self.worker.own_writes.refused(self.key, write, error) {
+            self.awaits_cache.store(true, Ordering::Relaxed);
+        }
+    }
+
     fn write_failed(&self, write: &Write) {
         self.withdraw(write, Progress::Failed);
     }
@@ -228,7 +242,11 @@ impl Observer for Ledger<'_> {
     }
 }
 
-impl Ledger<'_> {
+impl<'a> Ledger<'a> {
+    fn new(worker: &'a Worker, key: &'a ObjectKey) -> Self {
+        Self { worker, key, awaits_cache: AtomicBool::new(false) }
+    }
+
     /// Stops expecting a write in the cache.
     fn withdraw(&self, write: &Write, progress: Progress) {
         if let Some(hook) = &self.worker.on_write {
@@ -320,7 +338,7 @@ mod tests {
         let worker = Worker { owned, ..worker(Work::Pure(Box::new(|_, _| Plan::nothing()))) };
         let key = ObjectKey::new("d", "a");
         let plan = Plan { steps: vec![Step::One(Action::create(&set("new")))], ..Plan::nothing() };
-        Ledger { worker: &worker, key: &key }.starting(&plan);
+        Ledger::new(&worker, &key).starting(&plan);
         for (uid, is_met) in [("old", false), ("new", true)] {
             let change = Change::Added(Arc::new(set(uid)));
             observe::<Deployment, _>(&worker.expectations, &worker.creators, &change);
@@ -336,7 +354,7 @@ mod tests {
         let worker = Worker { owned, ..worker(Work::Pure(Box::new(|_, _| Plan::nothing()))) };
         let key = ObjectKey::new("d", "a");
         let plan = Plan { steps: vec![Step::One(Action::delete(orphan.as_ref()))], ..Plan::nothing() };
-        Ledger { worker: &worker, key: &key }.starting(&plan);
+        Ledger::new(&worker, &key).starting(&plan);
         let orphaned = Change::Updated { old: orphan.clone(), new: orphan.clone() };
         for (change, is_met) in [(orphaned, false), (Change::Deleted(orphan), true)] {
             let woken = observe_deletion(&worker.expectations, &worker.deleters, &change);

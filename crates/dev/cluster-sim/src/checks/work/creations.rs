@@ -23,10 +23,21 @@ pub(super) struct Creations {
     budgets: Budgets,
     /// The largest size of each owner since the budgets were renewed, since a rollout shrinks one that has spent more.
     largest: BTreeMap<String, f64>,
+    /// The removed workloads by UID. A controller's cache may still show them.
+    removed: BTreeMap<String, Value>,
 }
 
 impl Check for Creations {
     fn observe(&mut self, occurrence: &Occurrence, world: &World) -> Verdict {
+        if let Occurrence::Write(write) = occurrence
+            && write.new.is_none()
+            && matches!(
+                write.kind,
+                "ReplicaSet" | "ReplicationController" | "StatefulSet" | "DaemonSet" | "Job"
+            )
+        {
+            self.removed.insert(write.object().metadata().uid().to_owned(), write.object().clone());
+        }
         if self.budgets.renew(occurrence) {
             self.largest.clear();
             return Ok(());
@@ -36,7 +47,8 @@ impl Check for Creations {
             return Ok(());
         }
         let object = write.object();
-        let Some(owner) = world.objects.controller_of(object) else { return Ok(()) };
+        let removed = object.metadata().controller().and_then(|owner| self.removed.get(owner.uid()));
+        let Some(owner) = world.objects.controller_of(object).or(removed) else { return Ok(()) };
         let (slot, size) = match (write.kind, kind_of(owner)) {
             // The pod's own `tolerationSeconds` sets the pace, and no pod fails.
             ("Pod", _) if is_evicted_in_time(Pod::of(object).spec(), world) => return Ok(()),
