@@ -53,6 +53,7 @@ fn on_existing(fault: &Fault, servers: u8, nodes: u8) -> Option<Fault> {
         | Fault::StaleCache { of, .. }
         | Fault::Lag { of, .. }
         | Fault::Flaky { of, .. }
+        | Fault::FirstAttempts { of, .. }
         | Fault::Fragile { of, .. }
         | Fault::Requests { of, .. } => match of {
             Component::ApiServer(number)
@@ -119,6 +120,7 @@ impl Injector {
             Fault::Crash { lasts, .. }
             | Fault::Lag { lasts, .. }
             | Fault::Flaky { lasts, .. }
+            | Fault::FirstAttempts { lasts, .. }
             | Fault::Partition { lasts, .. }
             | Fault::StaleCache { lasts, .. }
             | Fault::PowerOff { lasts, .. }
@@ -167,6 +169,7 @@ impl Injector {
                 self.failing_probes.lock().push(pod_uid.to_owned());
                 self.nodes.set_probes_fail(pod_uid, true);
             }
+            Fault::FirstAttempts { of, .. } => self.network.attempts.forget(*of),
             Fault::Snapshot => self.network.store.save(),
             Fault::Restore => self.network.store.restore(),
             Fault::Crash { .. }

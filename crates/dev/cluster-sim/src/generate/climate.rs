@@ -25,6 +25,7 @@ const CLIMATES: &[Choice<Climate>] = &[
     ("lagging resources", 6, lagging_resources),
     ("uneven watches", 6, uneven_watches),
     ("flaky requests", 4, flaky_requests),
+    ("failing first attempts", 2, first_attempts),
     ("slow store", 2, slow_store),
     ("fragile process", 3, fragile_process),
     ("gaps", 4, gaps),
@@ -102,6 +103,11 @@ fn flaky_requests(b: &mut Builder, start: usize) {
         let (matching, one_in) = (RequestFilter { resource: None, verb }, b.dice.pick(&[3, 4, 8]));
         insert(b, start, |_, lasts| Fault::Flaky { of, matching, one_in, effect, lasts });
     }
+}
+
+fn first_attempts(b: &mut Builder, start: usize) {
+    let of = Component::ControllerManager(any_server(b));
+    insert(b, start, |_, lasts| Fault::FirstAttempts { of, effect: Effect::Error, lasts });
 }
 
 /// Writes are admitted in one state of the cluster, and stored in another.

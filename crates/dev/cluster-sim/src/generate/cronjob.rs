@@ -26,17 +26,22 @@ pub(super) const CRON_JOB: Profile = Profile {
             then_wait(b, w, |b, w| b.patch_spec(w.any(b, "Job"), json!({"suspend": b.dice.chance(0.7)})));
         }),
         ("change the template", 2, |b, w| then_wait(b, w, change_template)),
+        ("change the metadata of Jobs", 3, |b, w| then_wait(b, w, change_metadata)),
         ("delete a pod", 1, |b, w| then_wait(b, w, workload::delete_pod)),
         ("end a pod", 2, |b, w| then_wait(b, w, pods::end)),
     ],
 };
 
 /// Ends a CronJob's activity, or at least keeps its Jobs from piling up until the run ends.
-pub(super) fn wind_down(b: &mut Builder, w: &Workload) {
+pub(super) fn wind_down(b: &mut Builder, w: &mut Workload) {
     if w.profile.kind != "CronJob" {
         return;
     }
     b.wait_seconds(60..=150);
+    // The Jobs that are left are often older than the template.
+    if b.dice.chance(0.4) {
+        b.dice.pick(&[change_template, change_metadata])(b, w);
+    }
     match b.dice.between(0..=9) {
         0 => b.patch_spec(w.target(), json!({"concurrencyPolicy": "Forbid"})),
         1..=3 => b.delete(w.target(), b.any_policy()),
@@ -77,6 +82,19 @@ fn change_template(b: &mut Builder, w: &mut Workload) {
     let template = w.next_template(b);
     let spec = merged(json!({"$patch": "replace"}), small_job(b, template));
     b.act(Action::strategic(w.target(), json!({"spec": {"jobTemplate": {"spec": spec}}})));
+    if b.dice.chance(0.5) {
+        change_metadata(b, w);
+    }
+}
+
+/// As the upgrade of a chart does. Only their owner reference ties the earlier Jobs to the CronJob.
+fn change_metadata(b: &mut Builder, w: &mut Workload) {
+    let release = json!({"release": format!("r{}", b.steps.len())});
+    let metadata = json!({"labels": release, "annotations": release});
+    b.act(Action::merge(
+        w.target(),
+        json!({"metadata": metadata, "spec": {"jobTemplate": {"metadata": metadata}}}),
+    ));
 }
 
 /// A CronJob acts once a minute, so the usual pauses would put all moves between the same two Jobs.

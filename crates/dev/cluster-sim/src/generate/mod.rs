@@ -19,6 +19,7 @@ mod cronjob;
 mod daemonset;
 mod deployment;
 mod dice;
+mod ending;
 mod episodes;
 mod faults;
 mod job;
@@ -91,14 +92,16 @@ pub fn script(seed: u64) -> Script {
         start = b.steps.len();
     }
 
+    ending::last_moves(b, &mut workloads);
     let undo_rate = b.dice.pick(&[1.0, 1.0, 1.0, 1.0, 0.5, 0.0]);
     b.undo(undo_rate);
-    for workload in &workloads {
+    for workload in &mut workloads {
         cronjob::wind_down(b, workload);
         if b.dice.chance(undo_rate) {
             workload.repair(b);
         }
     }
+    ending::tear_down(b, &mut workloads);
     Script { seed, setup: b.setup.clone(), steps: std::mem::take(&mut b.steps) }
 }
 

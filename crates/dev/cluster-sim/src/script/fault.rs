@@ -42,6 +42,9 @@ pub enum Fault {
         effect: Effect,
         lasts: Span,
     },
+    /// Each write of the process suffers an effect once for its controller, verb and object, so that every sort of write
+    /// needs its retry. Each is reported as a [`Fault::Requests`].
+    FirstAttempts { of: Component, effect: Effect, lasts: Span },
     /// The process crashes right after some of its writes, each reported as a [`Fault::Crash`]. The chance is one in so
     /// many for the first write of a sort, and falls with each repetition, so that rare writes get their share.
     Fragile { of: Component, one_in: u32, lasts: Span },

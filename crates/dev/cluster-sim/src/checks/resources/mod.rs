@@ -57,7 +57,7 @@ pub(super) fn all() -> Vec<Box<dyn Check>> {
         Box::new(Prompt::new(volumes::Volumes::default(), PROMPT_VOLUMES)),
         Box::<attachments::Attachments>::default(),
         Box::new(Prompt::new(garbage::Garbage::default(), &["garbage-is-collected"])),
-        Box::new(Prompt::new(namespaces::Namespaces::default(), &["default-account-exists"])),
+        Box::new(namespaces::check()),
         Box::<addresses::Addresses>::default(),
         Box::new(Prompt::new(endpoints::ServiceEndpoints, PROMPT_ENDPOINTS)),
         Box::<quotas::Quotas>::default(),

@@ -10,6 +10,7 @@ use jiff::Timestamp;
 
 use super::knowledge::Changes;
 use super::predicates::{accepts, is_by_user};
+use super::promptness::Prompt;
 use crate::checks::{Check, Verdict, require};
 use crate::world::{Occurrence, World, describe, kind_of};
 
@@ -17,6 +18,14 @@ const FINALIZER: &str = "kubernetes";
 
 /// For so long after a namespace's deletion, an API server may store what it has admitted without leaving it behind.
 const GRACE: Duration = Duration::from_secs(5);
+
+/// How long a deletion may stall. The controller pauses for a minute, or for half of a pod's grace period.
+const STALL_MAX: Duration = Duration::from_secs(200);
+
+pub(super) fn check() -> impl Check {
+    let accounts = Prompt::new(Namespaces::default(), &["default-account-exists"]);
+    Prompt::new(accounts, &["empty-namespace-is-removed", "namespace-content-is-deleted"]).within(STALL_MAX)
+}
 
 #[derive(Default)]
 pub(super) struct Namespaces {
@@ -110,6 +119,18 @@ mod tests {
     use super::super::scene::{Scene, controller};
     use super::*;
     use crate::world::Component;
+
+    #[test]
+    fn a_deletion_does_not_wait_for_a_resync() {
+        let mut scene = Scene::new(check());
+        let namespace = named("d").spec(json!({"finalizers": [FINALIZER]}));
+        scene.put("Namespace", namespace.deleted("2030-01-01T00:00:00Z"));
+        let verdicts = [(); 25].map(|()| {
+            scene.wait();
+            scene.write(Component::User, "Node", named("n"))
+        });
+        assert_eq!([&verdicts[15], &verdicts[24]], ["", "empty-namespace-is-removed-promptly"]);
+    }
 
     #[test]
     fn a_deleted_namespace_is_closed_and_emptied() {

@@ -32,8 +32,7 @@ struct Retries {
 impl Retries {
     fn observe(&mut self, occurrence: &Occurrence, world: &World) {
         let Occurrence::Response { request, status: 409 | 500 } = occurrence else { return };
-        let is_hit =
-            |fault: &Fault| matches!(fault, Fault::Flaky { of, .. } if *of == request.sender.component);
+        let is_hit = |fault: &Fault| matches!(fault, Fault::Flaky { of, .. } | Fault::FirstAttempts { of, .. } if *of == request.sender.component);
         if !world.faults.iter().any(is_hit) {
             return;
         }
@@ -60,11 +59,17 @@ pub(super) struct Prompt<C> {
     /// What all samples since a time have found.
     lasting: Option<(Violation, Timestamp)>,
     retries: Retries,
+    patience: Duration,
 }
 
 impl<C> Prompt<C> {
     pub(super) fn new(check: C, rules: &'static [&'static str]) -> Self {
-        Self { check, rules, sampled: None, lasting: None, retries: Retries::default() }
+        Self { check, rules, sampled: None, lasting: None, retries: Retries::default(), patience: PATIENCE }
+    }
+
+    /// For a controller with longer pauses of its own.
+    pub(super) fn within(self, patience: Duration) -> Self {
+        Self { patience, ..self }
     }
 }
 
@@ -89,7 +94,7 @@ impl<C: Check> Check for Prompt<C> {
         let found = is_healthy.then(|| self.check.settled(world).err()).flatten();
         match (found.filter(|found| self.rules.contains(&&*found.rule)), &self.lasting) {
             (Some(found), Some((known, since))) if found == *known => {
-                if *since + PATIENCE < world.horizon() {
+                if *since + self.patience < world.horizon() {
                     let detail = format!("since {since}, {}", found.detail);
                     return Err(Violation { rule: format!("{}-promptly", found.rule), detail });
                 }

@@ -7,6 +7,7 @@ mod rules;
 mod sight;
 mod terms;
 
+mod cascade;
 mod cronjob;
 mod daemonset;
 mod deployment;
@@ -34,6 +35,7 @@ pub(super) fn all() -> Vec<Box<dyn Check>> {
         check::<pod_removal::Removals>(),
         check::<generation::Generations>(),
         check::<ownership::Ownership>(),
+        check::<cascade::Cascade>(),
         check::<replicaset::Sizes>(),
         check::<deployment::Rollouts>(),
         check::<statefulset::Order>(),

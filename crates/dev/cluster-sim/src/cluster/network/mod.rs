@@ -23,6 +23,7 @@ use crate::observer::Observer;
 use crate::script::{Setup, Transport};
 use crate::world::{Component, Request, Sender};
 use exchange::Caller;
+use flakes::Attempts;
 use traps::Traps;
 
 /// The network between processes and API servers.
@@ -30,6 +31,7 @@ use traps::Traps;
 pub struct Network {
     pub(super) conditions: Conditions,
     pub(super) traps: Arc<Traps>,
+    pub(super) attempts: Arc<Attempts>,
     pub(super) store: Arc<Store>,
     pub(super) observer: Observer,
     pub(super) latency: Latency,
@@ -64,6 +66,7 @@ impl Network {
         Self {
             conditions: Conditions::default(),
             traps: Arc::default(),
+            attempts: Arc::default(),
             store: Store::start(observer.clone()),
             observer,
             latency: Latency(setup.latency.0),
