@@ -3,6 +3,8 @@
 //! Independent moves rarely test a controller on damaged pods, because the next move replaces them. And each move
 //! wakes the controller, which hides a wake-up that it has missed. So an episode often ends with a [rest].
 
+use serde_json::json;
+
 use super::builder::Builder;
 use super::dice::Choice;
 use super::workload::{self, Move, Play, Workload};
@@ -54,11 +56,57 @@ pub(super) fn play_now(b: &mut Builder, w: &mut Workload) {
     } else if w.profile.kind == "Job" && b.has_faults && b.dice.chance(0.4) {
         // A Job's status is its controller's memory.
         lagging_owner(b, w);
+    } else if b.has_faults && w.profile.kind != "Pod" && b.dice.chance(replacement_rate(w)) {
+        replace_at_work(b, w);
+        return rest(b);
+    } else if w.profile.is_long_running && b.dice.chance(0.08) {
+        return obstruct(b, w);
     } else {
         b.dice.choose(EPISODES)(b, w);
     }
     if b.dice.chance(0.6) {
         rest(b);
+    }
+}
+
+/// Few other episodes apply to a kind without rollouts.
+fn replacement_rate(w: &Workload) -> f64 {
+    if w.profile.is_long_running && w.profile.child.is_none() { 0.3 } else { 0.04 }
+}
+
+/// The workload gives way to a namesake while its controller waits to see its own writes. No pass finds the name free,
+/// so whatever the controller remembers by name meets the wrong object.
+fn replace_at_work(b: &mut Builder, w: &mut Workload) {
+    b.wait_seconds(2..=4);
+    let replace: Play = |b, w| {
+        b.delete(w.target(), Propagation::Background);
+        w.create(b);
+    };
+    lag(b, w.profile.child.filter(|_| b.dice.chance(0.3)).unwrap_or("Pod"), 8);
+    // A new workload has the most to do.
+    b.dice.pick(&[replace, replace, change])(b, w);
+    b.wait_seconds(1..=2);
+    lag(b, w.profile.kind, 2);
+    replace(b, w);
+}
+
+/// Some work fails for minutes, during which the controller must do the rest of it and keep its status true.
+fn obstruct(b: &mut Builder, w: &mut Workload) {
+    b.wait_seconds(2..=10);
+    let quota = format!("{}-{}", w.name, b.steps.len());
+    let is_refused = b.dice.chance(0.5);
+    if is_refused {
+        b.create("ResourceQuota", w.namespace, &quota, json!({"spec": {"hard": {"pods": "0"}}}));
+        b.wait_seconds(1..=3);
+        b.dice.pick(&[workload::delete_pod, change])(b, w);
+    } else {
+        workload::reject_template(b, w);
+    }
+    b.wait_seconds(3..=20);
+    b.dice.pick(&[pods::damage, workload::delete_pod])(b, w);
+    rest(b);
+    if is_refused {
+        b.delete(Target::named("ResourceQuota", &quota), Propagation::Background);
     }
 }
 

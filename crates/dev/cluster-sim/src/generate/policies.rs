@@ -17,6 +17,7 @@ pub(super) const QUOTA_MOVES: &[Move] = &[
     ("quota", 16, quota),
     ("limit range", 4, limit_range),
     ("compete for a quota", 8, compete),
+    ("change a counted pod", 12, change_counted_pod),
     // A new or changed quota is counted from scratch.
     ("count damaged pods", 3, |b, w| {
         b.wait_for_pods();
@@ -80,6 +81,26 @@ pub(super) fn race(b: &mut Builder, w: &mut Workload, moves: &[Move], resources:
         let resource = Some(resource.to_owned());
         b.steps.insert(at, Step::Fault(Fault::StaleCache { of, resource, lasts, then }));
     }
+}
+
+/// Changes a pod in place under quotas that refuse nothing, and gives the controller no other reason for a recount.
+fn change_counted_pod(b: &mut Builder, w: &mut Workload) {
+    let sides = [["Terminating", "NotTerminating"], ["NotBestEffort", "NotTerminating"]];
+    for scope in b.dice.pick(&sides) {
+        let name = format!("{}-{}", w.name, scope.to_lowercase());
+        if !b.exists(QUOTA, &name) {
+            let spec = json!({"hard": {"pods": "100"}, "scopes": [scope]});
+            b.create(QUOTA, w.namespace, &name, json!({"spec": spec}));
+            b.undo_later(Action::delete(Target::named(QUOTA, &name), Propagation::Background));
+        }
+    }
+    b.wait_seconds(8..=16);
+    if b.dice.chance(0.5) {
+        b.patch_spec(w.any(b, "Pod"), json!({"activeDeadlineSeconds": 100_000}));
+    } else {
+        pods::damage(b, w);
+    }
+    b.wait_seconds(45..=55);
 }
 
 /// Creates more objects than a new quota allows, and then frees some of it.

@@ -59,9 +59,7 @@ const DEFECTS: &[Defect] = &[
     }),
     ("too large", 3, |_, spec| main(spec)["resources"] = json!({"requests": {"cpu": "100"}})),
     ("no matching node", 1, |_, spec| spec["nodeSelector"] = json!({"disk": "none"})),
-    ("forbidden sysctl", 3, |_, spec| {
-        spec["securityContext"] = json!({"sysctls": [{"name": "kernel.msgmax", "value": "65536"}]});
-    }),
+    ("forbidden sysctl", 3, |_, spec| forbid(spec)),
     // The kubelet rejects what does not fit. One number beyond the last names a node that does not exist.
     ("node name", 2, |b, spec| {
         spec["nodeName"] = json!(node_name(if b.dice.chance(0.15) { b.setup.nodes } else { b.any_node() }));
@@ -136,6 +134,11 @@ pub(super) fn add_feature(b: &mut Builder, w: &Workload, template: &mut Value) {
 
 pub(super) fn add_defect(b: &Builder, template: &mut Value) {
     b.dice.choose(DEFECTS)(b, &mut template["spec"]);
+}
+
+/// Makes every kubelet reject the pod.
+pub(super) fn forbid(spec: &mut Value) {
+    spec["securityContext"] = json!({"sysctls": [{"name": "kernel.msgmax", "value": "65536"}]});
 }
 
 /// A share of a node's CPUs, of which one, two, three or many fit.

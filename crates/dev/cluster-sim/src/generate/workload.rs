@@ -222,6 +222,16 @@ pub(super) fn break_template(b: &mut Builder, w: &mut Workload) {
     w.set_template(b, template);
 }
 
+/// Applies a template whose pods fail as soon as they have a node.
+pub(super) fn reject_template(b: &mut Builder, w: &mut Workload) {
+    let mut rejected = w.variant(b, false);
+    template::forbid(&mut rejected["spec"]);
+    w.has_defect = true;
+    w.history.pop();
+    w.history.push(rejected.clone());
+    w.set_template(b, rejected);
+}
+
 /// Applies an earlier template again, which unlike a rollback also works while paused, and without a history.
 pub(super) fn revert_template(b: &mut Builder, w: &mut Workload) {
     if w.history.len() == 1 {

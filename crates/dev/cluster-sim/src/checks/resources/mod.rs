@@ -16,6 +16,7 @@ mod nodes;
 mod predicates;
 mod promptness;
 mod quotas;
+mod recounts;
 mod scheduling;
 mod volumes;
 
@@ -61,5 +62,6 @@ pub(super) fn all() -> Vec<Box<dyn Check>> {
         Box::<addresses::Addresses>::default(),
         Box::new(Prompt::new(endpoints::ServiceEndpoints, PROMPT_ENDPOINTS)),
         Box::<quotas::Quotas>::default(),
+        Box::<recounts::Recounts>::default(),
     ]
 }

@@ -148,7 +148,7 @@ fn counts_pods_truly(quota: &ResourceQuota, world: &World) -> Verdict {
 }
 
 /// The kind whose objects count towards a limit, for the limits that have a rule here.
-fn counted_kind(name: &str) -> Option<&'static str> {
+pub(super) fn counted_kind(name: &str) -> Option<&'static str> {
     let name = name.split_once(BY_CLASS).map_or(name, |(_, plain)| plain);
     Some(match name.strip_prefix("count/").unwrap_or(name) {
         "pods" | "cpu" | "memory" | "requests.cpu" | "requests.memory" | "limits.cpu" | "limits.memory" => {
@@ -170,7 +170,7 @@ fn counted_kind(name: &str) -> Option<&'static str> {
 }
 
 /// The objects that count towards a limit, unless the limit or a scope has no rule here.
-fn counted<'w>(quota: &ResourceQuota, name: &str, world: &'w World) -> Option<Vec<&'w Value>> {
+pub(super) fn counted<'w>(quota: &ResourceQuota, name: &str, world: &'w World) -> Option<Vec<&'w Value>> {
     let mut found = Vec::new();
     for object in world.objects.of_kind(counted_kind(name)?) {
         if object.metadata().namespace() == quota.namespace() && is_in_scope(quota, object)? {
@@ -180,7 +180,7 @@ fn counted<'w>(quota: &ResourceQuota, name: &str, world: &'w World) -> Option<Ve
     Some(found)
 }
 
-fn is_in_scope(quota: &ResourceQuota, object: &Value) -> Option<bool> {
+pub(super) fn is_in_scope(quota: &ResourceQuota, object: &Value) -> Option<bool> {
     let plain = quota.spec().scopes().iter().map(|scope| (scope, None));
     let terms =
         quota.spec().scope_selector().match_expressions().iter().map(|term| (term.scope_name(), Some(term)));
@@ -202,7 +202,7 @@ fn is_in_scope(quota: &ResourceQuota, object: &Value) -> Option<bool> {
     })
 }
 
-fn total(name: &str, objects: Vec<&Value>, now: Timestamp) -> Quantity {
+pub(super) fn total(name: &str, objects: Vec<&Value>, now: Timestamp) -> Quantity {
     objects.into_iter().map(|object| usage(name, object, now)).fold(Quantity::default(), Quantity::add)
 }
 

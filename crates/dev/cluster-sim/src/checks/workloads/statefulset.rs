@@ -53,6 +53,7 @@ fn has_revision(sight: Sight<'_>, set: &StatefulSet, name: &str) -> bool {
 }
 
 /// The current revision advances only when no pod is left of it, or the partition would be lost, and all are available.
+/// A missing pod is not available.
 fn completion(write: &Write, sight: Sight<'_>, old: &StatefulSet, new: &StatefulSet) -> Verdict {
     let (was, is) = (old.status().current_revision(), new.status().current_revision());
     if was == is || !has_revision(sight, new, was) {
@@ -67,6 +68,8 @@ fn completion(write: &Write, sight: Sight<'_>, old: &StatefulSet, new: &Stateful
     let pods = sight.forgetful().all::<Pod>();
     let down = pods.fewest(|pod| owns(new, pod) && !serves(pod, new.spec().min_ready_seconds(), sight.now()));
     insist(write, down == 0, "statefulset-completes-early", || format!("{down} pods are unavailable"))?;
+    let missing = count(ordinals(new)) - pods.most(|pod| owns(new, pod));
+    insist(write, missing <= 0, "statefulset-completes-early", || format!("{missing} pods are missing"))?;
     let left = pods.fewest(|pod| owns(new, pod) && revision_of(pod) == was);
     insist(write, left == 0, "statefulset-completes-early", || format!("{left} pods have the revision {was}"))
 }
@@ -207,7 +210,7 @@ impl<'w> Step<'w> {
 mod tests {
     use isopod_api::{Value, json};
 
-    use super::super::trial::{Trial, owned, pod, workload};
+    use super::super::trial::{Trial, object, owned, pod, workload};
     use super::*;
 
     /// A set with `existing` outdated pods, and the pods of the first three ordinals.
@@ -229,6 +232,18 @@ mod tests {
         let (mut claiming, pods) =
             trial(json!({"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}), 0);
         assert_eq!(claiming.put(&pods[0]), "statefulset-pod-without-claim");
+    }
+
+    #[test]
+    fn an_update_is_not_complete_while_a_pod_is_missing() {
+        for (replicas, expected) in [(1, "ok"), (2, "statefulset-completes-early")] {
+            let mut set = workload("StatefulSet", "a", json!({"replicas": replicas}));
+            set["status"] = json!({"currentRevision": "old"});
+            let revision = owned(&set, object("ControllerRevision", "old", json!({})));
+            let mut trial = Trial::of::<Order>(&[&set, &revision, &owned(&set, pod("a-0", json!({})))]);
+            trial.by("statefulset-controller");
+            assert_eq!(trial.patch(&set, json!({"status": {"currentRevision": "new"}})), expected);
+        }
     }
 
     #[test]
