@@ -11,6 +11,7 @@
 //!
 //! Nodes are numbers, which count modulo the number of nodes. An owner reference in a manifest or a patch needs only
 //! `kind` and `name`: it gets the UID that this object has when the step runs, or one that no object has.
+//! If only another namespace has such an object, it gets that UID, which makes the reference invalid.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

@@ -83,6 +83,9 @@ pub(super) fn complete_owners(body: &mut Value, namespace: &str, objects: &Objec
             ["kind", "name"].map(|field| reference.get(field).and_then(Value::as_str).unwrap_or_default());
         let Ok(resource) = resource(kind) else { continue };
         let owner = objects.find(kind, if resource.namespaced { namespace } else { "" }, name);
+        let elsewhere =
+            || objects.iter().find(|other| kind_of(other) == kind && other.metadata().name() == name);
+        let owner = owner.or_else(elsewhere);
         let uid = owner.map_or(format!("missing-{kind}-{name}"), |owner| owner.metadata().uid().to_owned());
         reference.entry("uid").or_insert(uid.into());
         reference.entry("apiVersion").or_insert(api_version(resource).into());

@@ -4,10 +4,12 @@
 
 use std::time::Duration;
 
+use serde_json::json;
+
 use super::builder::{Builder, affected_by, subject};
 use super::dice::Choice;
 use super::faults::{actor, any_server, slow_lists};
-use crate::actions::Action;
+use crate::actions::{Action, TaintEffect};
 use crate::script::{Effect, Fault, Recovery, RequestFilter, Span, Step};
 use crate::world::{Component, Verb};
 
@@ -16,6 +18,9 @@ const WAIT_FOR_WRITES: Duration = Duration::from_secs(4);
 
 /// The longest gap in a watch.
 const GAP_MAX: Span = Span::seconds(150);
+
+/// The most edits of a bystander in an episode.
+const EDITS_MAX: usize = 5;
 
 /// Adds faults to the episode that begins at a step.
 type Climate = fn(&mut Builder, usize);
@@ -34,6 +39,9 @@ const CLIMATES: &[Choice<Climate>] = &[
 /// Disturbs the steps from `start` on, and the reactions to the last of them.
 pub(super) fn cover(b: &mut Builder, start: usize) {
     b.wait_seconds(3..=12);
+    if b.dice.chance(0.15) {
+        bystander(b, start);
+    }
     for _ in 0..b.dice.pick(&[1, 1, 1, 2, 2, 3]) {
         b.dice.choose(CLIMATES)(b, start);
     }
@@ -84,6 +92,44 @@ fn uneven_watches(b: &mut Builder, start: usize) {
         if b.dice.chance(0.4) {
             insert(b, start, |b, lasts| lag(b, of, None, lasts));
         }
+    }
+}
+
+/// Another user edits objects just after they have changed, while the controllers still react to that change.
+fn bystander(b: &mut Builder, start: usize) {
+    let edits =
+        (start..b.steps.len()).rev().filter_map(|at| Some((at + 1, unrelated_edit(&b.steps[at], at)?)));
+    let mut edits: Vec<_> = edits.collect();
+    while edits.len() > EDITS_MAX {
+        edits.remove(b.dice.between(0..=edits.len() - 1));
+    }
+    if edits.is_empty() {
+        return;
+    }
+    for (at, edit) in edits {
+        b.steps.insert(at, Step::Do(edit));
+        b.steps.insert(at, Step::Wait(Span::millis(b.dice.between(20..=200))));
+    }
+    let of = Component::ControllerManager(any_server(b));
+    insert(b, start, |b, lasts| lag(b, of, None, lasts));
+}
+
+/// A new label or taint for the object that a step changes. Endpoints and slices get their labels from a Service.
+fn unrelated_edit(step: &Step, number: usize) -> Option<Action> {
+    match step {
+        Step::Do(Action::Patch { target, .. }) if !target.kind.starts_with("Endpoint") => {
+            let labels = json!({"edit": number.to_string()});
+            Some(Action::merge(target.clone(), json!({"metadata": {"labels": labels}})))
+        }
+        Step::Do(Action::Cordon(node) | Action::Drain(node) | Action::Uncordon(node)) => {
+            Some(Action::Taint {
+                node: *node,
+                key: format!("edit-{number}"),
+                value: String::new(),
+                effect: TaintEffect::PreferNoSchedule,
+            })
+        }
+        _ => None,
     }
 }
 

@@ -48,6 +48,20 @@ const CHANGES: &[Move] = &[
         let owners = owners(b, w, &member);
         b.act(Action::merge(target(&member), json!({"metadata": {"ownerReferences": owners}})));
     }),
+    ("lose one of two owners", 2, |b, w| {
+        let owner = any_member(b, w);
+        share_dependent(b, w, &owner);
+    }),
+    ("name an owner in another namespace", 3, |b, w| {
+        let owner = any_member(b, w);
+        let metadata = json!({"ownerReferences": [{"kind": owner.0, "name": owner.1}]});
+        let name = format!("foreign-{}", b.steps.len());
+        b.create(b.dice.pick(&KINDS), Some("kube-public"), &name, json!({"metadata": metadata}));
+        b.short_pause();
+        if b.dice.chance(0.7) {
+            share_dependent(b, w, &owner);
+        }
+    }),
     ("hold a dependent", 2, |b, w| {
         let member = any_member(b, w);
         b.hold(target(&member));
@@ -116,6 +130,17 @@ fn add_dependent(b: &mut Builder, w: &Workload, (kind, name): &Member) -> Member
     let (dependent, owners) = (format!("leaf-{}", b.steps.len()), json!([reference(b, kind, name)]));
     b.create(other, w.namespace, &dependent, json!({"metadata": {"ownerReferences": owners}}));
     (other, dependent)
+}
+
+/// A new object loses its other owner. The collector looks at a live owner only when it has such a reason.
+fn share_dependent(b: &mut Builder, w: &Workload, (kind, name): &Member) {
+    let other = (b.dice.pick(&KINDS), format!("brief-{}", b.steps.len()));
+    b.create(other.0, w.namespace, &other.1, json!({}));
+    let owners = json!([reference(b, kind, name), reference(b, other.0, &other.1)]);
+    let dependent = format!("leaf-{}", b.steps.len());
+    b.create(b.dice.pick(&KINDS), w.namespace, &dependent, json!({"metadata": {"ownerReferences": owners}}));
+    b.short_pause();
+    b.delete(target(&other), b.any_policy());
 }
 
 /// Repeats a deletion that a finalizer or a grace period keeps from completing, with the same policy or another.

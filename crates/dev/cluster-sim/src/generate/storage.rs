@@ -10,8 +10,8 @@ use super::workload::{self, Move, Workload};
 use super::{episodes, pods};
 use crate::actions::{Action, Propagation};
 use crate::nodes::{CLASS_IMMEDIATE, CLASS_ZONAL};
-use crate::script::Target;
-use crate::world::node_name;
+use crate::script::{Fault, Recovery, Span, Target};
+use crate::world::{Component, node_name};
 
 const CLAIM: &str = "PersistentVolumeClaim";
 const VOLUME: &str = "PersistentVolume";
@@ -38,6 +38,7 @@ const CHANGES: &[Move] = &[
     ("restore a claim", 6, restore_claim),
     ("compete for a volume", 3, compete),
     ("short-lived use", 3, use_briefly),
+    ("lose the last user", 4, lose_last_user),
     ("claim without a class", 1, |b, w| {
         let name = format!("{}-plain-{}", w.name, b.steps.len());
         let mut spec = spec_of_class(b, "");
@@ -236,5 +237,29 @@ fn use_briefly(b: &mut Builder, w: &mut Workload) {
     for target in both {
         b.wait_seconds(1..=4);
         b.delete(target, Propagation::Background);
+    }
+}
+
+/// A deleted claim waits for one pod, which leaves in any way. A list may show another pod under its name.
+fn lose_last_user(b: &mut Builder, w: &mut Workload) {
+    let name = format!("{}-last-{}", w.name, b.steps.len());
+    create_claim(b, w, &name);
+    let volume = json!({"name": "files", "persistentVolumeClaim": {"claimName": name}});
+    let pod = pods::guest(b, w, json!({"volumes": [volume]}));
+    b.wait_seconds(2..=5);
+    b.delete(Target::named(CLAIM, &name), Propagation::Background);
+    b.wait_seconds(1..=5);
+    if b.has_faults && b.dice.chance(0.75) {
+        for of in (0..b.setup.servers).map(Component::ControllerManager) {
+            let (resource, lasts) = (Some("pods".to_owned()), Span::seconds(6));
+            b.fault(Fault::StaleCache { of, resource, lasts, then: Recovery::Relist });
+        }
+    }
+    let (policy, grace_period) = (Propagation::Background, b.dice.pick(&[None, Some(0)]));
+    b.act(Action::Delete { target: pod.clone(), policy, grace_period, all: false });
+    if let Some(name) = pod.name.filter(|_| b.dice.chance(0.7)) {
+        b.wait_seconds(1..=3);
+        let spec = json!({"containers": [{"name": "main", "image": "app"}]});
+        b.create("Pod", w.namespace, &name, json!({"metadata": {"labels": {"app": "guest"}}, "spec": spec}));
     }
 }

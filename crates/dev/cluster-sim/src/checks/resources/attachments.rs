@@ -127,8 +127,18 @@ impl Attachments {
                     .get(&container.pod_uid)
                     .is_some_and(|names| names.iter().any(|name| name == volume_of(old)))
             });
-        require(user.is_none() || !is_safe || self.is_disrupted(world), "used-volume-stays-attached", || {
-            format!("{} is being detached from {user:?}", volume_of(old))
+        require(
+            user.is_none() || !is_safe || self.is_disrupted(world),
+            "used-volume-stays-attached",
+            || format!("{} is being detached from {user:?}", volume_of(old)),
+        )?;
+        // A kubelet mounts what its Node lists.
+        let volume = world.objects.get::<PersistentVolume>("", volume_of(old)).unwrap_or_default();
+        let suffix = format!("^{}", volume.spec().csi().volume_handle());
+        let listed = world.objects.get::<Node>("", node).unwrap_or_default().status().volumes_attached();
+        let is_listed = listed.iter().any(|entry| entry.name().ends_with(&suffix));
+        require(!is_listed || !is_safe || self.is_disrupted(world), "listed-volume-stays-attached", || {
+            summary(old)
         })
     }
 }
@@ -219,5 +229,20 @@ mod tests {
             scene.remove(controller(CONTROLLER), "VolumeAttachment", "to-n0"),
             "used-volume-stays-attached"
         );
+    }
+
+    #[test]
+    fn a_volume_leaves_the_status_of_its_node_before_it_is_detached() {
+        for (name, expected) in
+            [("kubernetes.io/csi/d^other", ""), ("kubernetes.io/csi/d^h", "listed-volume-stays-attached")]
+        {
+            let mut scene = Scene::new(Attachments::default());
+            scene.put("Node", named("n0").ready(true).status(json!({"volumesAttached": [{"name": name}]})));
+            scene.put("PersistentVolume", named("v").spec(json!({"csi": {"volumeHandle": "h"}})));
+            let spec = json!({"nodeName": "n0", "source": {"persistentVolumeName": "v"}});
+            scene.put("VolumeAttachment", named("a").spec(spec));
+            scene.wait();
+            assert_eq!(scene.remove(controller(CONTROLLER), "VolumeAttachment", "a"), expected);
+        }
     }
 }

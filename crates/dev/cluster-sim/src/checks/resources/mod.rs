@@ -13,6 +13,7 @@ mod heartbeats;
 mod knowledge;
 mod namespaces;
 mod nodes;
+mod overwrites;
 mod predicates;
 mod promptness;
 mod quotas;
@@ -59,6 +60,7 @@ pub(super) fn all() -> Vec<Box<dyn Check>> {
         Box::<attachments::Attachments>::default(),
         Box::new(Prompt::new(garbage::Garbage::default(), &["garbage-is-collected"])),
         Box::new(namespaces::check()),
+        Box::new(overwrites::Overwrites),
         Box::<addresses::Addresses>::default(),
         Box::new(Prompt::new(endpoints::ServiceEndpoints, PROMPT_ENDPOINTS)),
         Box::<quotas::Quotas>::default(),

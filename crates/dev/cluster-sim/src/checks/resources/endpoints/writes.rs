@@ -2,6 +2,7 @@
 //! and drops none that has not changed.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::View;
@@ -13,9 +14,13 @@ use isopod_rules::pod::{is_ready, is_terminal};
 
 use super::{addresses, slices_of, target_ports};
 use crate::checks::{Verdict, require};
-use crate::world::{Version, World, Write, describe};
+use crate::script::{Fault, Recovery};
+use crate::world::{Component, Version, World, Write, describe};
 
 const ZONE: &str = "topology.kubernetes.io/zone";
+
+/// A controller waits for its cache for longer than this.
+const STALE_MAX: Duration = Duration::from_secs(120);
 
 pub(super) fn judge(write: &Write, world: &World) -> Verdict {
     if let Some((old, new)) = write.of::<Endpoints>().filter(|_| write.is_by("endpoint-controller")) {
@@ -27,12 +32,61 @@ pub(super) fn judge(write: &Write, world: &World) -> Verdict {
     else {
         return Ok(());
     };
+    if let (None, Some(new)) = (old, new) {
+        has_no_twin(new, write, world)?;
+    }
     let named = new.or(old).unwrap_or_default();
     let name = named.metadata().labels().get(SERVICE_NAME).unwrap_or_default();
     let Some(service) = steady_service(named.namespace(), name, world) else { return Ok(()) };
     let [old, new] = [old, new].map(Option::unwrap_or_default);
     slice_tells_truth(service, old, new, world)?;
     slices_keep_pods(service, old, world)
+}
+
+/// A controller whose cache is merely late knows the slices that it has created, and no simulated slice is full.
+fn has_no_twin(new: &EndpointSlice, write: &Write, world: &World) -> Verdict {
+    let may_forget = world.history.faults().any(|fault| match fault {
+        Fault::Lag { of, .. } | Fault::StaleCache { of, then: Recovery::CatchUp, .. } => {
+            matches!(of, Component::ApiServer(_))
+        }
+        Fault::StaleCache { of, .. }
+        | Fault::Crash { of, .. }
+        | Fault::Partition { of, .. }
+        | Fault::Flaky { of, .. }
+        | Fault::Fragile { of, .. }
+        | Fault::Requests { of, .. } => {
+            matches!(of, Component::ApiServer(_) | Component::ControllerManager(_))
+        }
+        _ => matches!(fault, Fault::Restore),
+    });
+    if may_forget || world.horizon() + STALE_MAX < world.now {
+        return Ok(());
+    }
+    let mut untouched = world.history.of_kind("EndpointSlice").filter_map(|versions| match versions {
+        [Version { object: None, .. }, Version { object: Some(slice), request: Some(request), .. }]
+            if Some(&request.sender) == write.sender() =>
+        {
+            Some(EndpointSlice::of(slice))
+        }
+        _ => None,
+    });
+    let twin = untouched.find(|other| {
+        other.uid() != new.uid()
+            && other.controller_uid() == new.controller_uid()
+            && other.address_type() == new.address_type()
+            && other.ports().as_slice() == new.ports().as_slice()
+            && overlap(other, new)
+    });
+    require(twin.is_none(), "slice-is-created-once", || {
+        format!("{} repeats {}", describe(new.json()), twin.unwrap_or_default().name())
+    })
+}
+
+/// Whether two slices share an endpoint, or both are placeholders. A slice that loses all its endpoints may be reused for
+/// other ports after its successor is created.
+fn overlap(one: &EndpointSlice, other: &EndpointSlice) -> bool {
+    let [one, other] = [one, other].map(EndpointSlice::endpoints);
+    (one.is_empty() && other.is_empty()) || one.iter().any(|endpoint| other.as_slice().contains(endpoint))
 }
 
 /// The states of an object since the horizon. `None` stands for its absence.
@@ -160,5 +214,15 @@ mod tests {
         assert_eq!(empty(&mut scene), "");
         scene.wait();
         assert_eq!(empty(&mut scene), "endpoints-keep-pods");
+    }
+
+    #[test]
+    fn a_second_slice_needs_other_ports() {
+        let mut scene = Scene::new(ServiceEndpoints);
+        let verdicts = [("a", 80), ("b", 81), ("c", 80)].map(|(name, port)| {
+            let slice = namespaced(name).patch(json!({"ports": [{"port": port}]}));
+            scene.write(controller("endpointslice-controller"), "EndpointSlice", slice)
+        });
+        assert_eq!(verdicts, ["", "", "slice-is-created-once"]);
     }
 }
