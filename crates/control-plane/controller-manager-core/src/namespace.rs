@@ -23,8 +23,6 @@ pub const FINALIZER: &str = "kubernetes";
 const ADMISSION_LAG_SECONDS: i64 = 5;
 /// How long objects with finalizers are assumed to take, as upstream.
 const FINALIZER_ESTIMATE_SECONDS: i64 = 15;
-/// The longest back-off, so that a namespace goes soon after whatever held it up.
-const RETRY_MAX: Duration = Duration::from_secs(60);
 
 /// What the passes over the namespace's resources found.
 #[derive(Debug, Default, Clone)]
@@ -138,7 +136,6 @@ pub fn conclude(namespace: &Namespace, report: &Report, now: Timestamp) -> Plan 
         plan.requeue(Duration::from_secs(after));
     } else {
         plan.retry = true;
-        plan.requeue(RETRY_MAX);
     }
     plan
 }
@@ -365,7 +362,7 @@ mod tests {
                 findings(&report).iter().any(|(_, finding)| finding.bad && finding.message.ends_with(want))
             );
             let plan = conclude(&namespace(), &report, Timestamp::UNIX_EPOCH);
-            assert_eq!(describe(&plan), "update namespaces/a/status\nrequeue 60s\nretry\n");
+            assert_eq!(describe(&plan), "update namespaces/a/status\nretry\n");
         }
     }
 

@@ -1,6 +1,7 @@
 //! Runs the namespace controller: deletes all discovered resources in a terminating namespace, then finalizes it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::StreamExt;
@@ -8,6 +9,7 @@ use futures::stream;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Namespace, Pod};
 use isopod_api::view::meta::ObjectMeta;
+use isopod_backoff::Exponential;
 use isopod_client::{Change, ObjectKey};
 use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::namespace::{
@@ -24,12 +26,15 @@ use crate::request;
 
 /// Resources of one namespace that are emptied at once.
 const RESOURCES_IN_FLIGHT: usize = 8;
+/// Content that is slow to go counts as a failure, so the queue's own limit would delay the end of a namespace by minutes.
+const RETRY: Exponential = Exponential::new(Duration::from_millis(5), Duration::from_secs(60));
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
     let namespaces = context.informers.get::<Namespace>();
     let pods = context.informers.get::<Pod>();
     let mut control = ControlLoop::new(context, "namespace", "namespace-controller");
     control.workers(context.config.concurrent_syncs.max(10));
+    control.retry(RETRY);
     control.on(&namespaces, |queue, change| {
         if change.object().deleting() && !matches!(change, Change::Deleted(_)) {
             queue.add(change.key());
