@@ -143,16 +143,15 @@ fn node_of_volumes(pod: &Pod) -> Option<&str> {
 fn follow_pods(control: &mut ControlLoop, context: &Context) {
     control.on(&context.informers.get::<Pod>(), |queue, change| {
         let place = |pod: &Pod| needs_volumes(pod).then(|| pods::node(pod).to_owned());
-        let pod = change.object();
-        if node_of_volumes(pod).is_none() {
-            return;
+        let before = match change {
+            // A list may show another pod under the same name, with other volumes or on another node.
+            Change::Updated { old, new } if old.uid() != new.uid() => node_of_volumes(old),
+            Change::Updated { old, new } if place(old) == place(new) => return,
+            _ => None,
+        };
+        for node in before.into_iter().chain(node_of_volumes(change.object())) {
+            queue.add(node_key(node));
         }
-        if let Change::Updated { old, new } = change
-            && place(old) == place(new)
-        {
-            return;
-        }
-        queue.add(node_key(pods::node(pod)));
     });
 }
 
@@ -203,6 +202,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
     let of = known.clone();
     control.on(&claims, move |queue, change| {
         if let Change::Updated { old, new } = change
+            && old.uid() == new.uid()
             && old.spec().volume_name() == new.spec().volume_name()
         {
             return;

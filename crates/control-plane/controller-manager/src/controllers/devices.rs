@@ -81,6 +81,12 @@ fn for_claims(context: &Context) -> Running {
     control.component("resource_claim");
     control.of(&all);
     control.on(&pods, |queue, change| {
+        // A list may show another pod under the name of one that is gone.
+        if let Change::Updated { old, new } = change
+            && old.uid() != new.uid()
+        {
+            claims(old).into_iter().for_each(|claim| queue.add(claim));
+        }
         // A pod that goes on running changes nothing for its claims.
         let pod = change.object();
         let is_over = matches!(change, Change::Deleted(_)) || pod.deleting();
