@@ -10,6 +10,7 @@ use isopod_api::view::core::{
 use isopod_api::view::storage::VolumeAttachment;
 use isopod_rules::node::is_ready;
 use isopod_rules::pod::is_terminal;
+use isopod_rules::volumes::claim_name;
 
 use super::knowledge::{Changes, Disruptions};
 use super::predicates::{has_kubelet, is_active};
@@ -26,7 +27,7 @@ pub(super) struct Attachments {
     created: Changes,
     /// By name, when a node became or stopped being healthy.
     health: Changes,
-    /// The volumes of each pod that has started a container. They outlast a forced deletion of the pod.
+    /// The mounted volumes of each pod that has started a container. They outlast a forced deletion of the pod.
     mounted: BTreeMap<String, Vec<String>>,
 }
 
@@ -42,7 +43,8 @@ impl Check for Attachments {
                     .map(Pod::of)
                     .filter(|_| world.restored.is_none());
                 if let Some(pod) = pod {
-                    let names = || volumes_of(pod, world).map(|volume| volume.name().to_owned()).collect();
+                    let used = volumes_of(pod, world).filter(|volume| is_mounted(volume, pod));
+                    let names = || used.map(|volume| volume.name().to_owned()).collect();
                     self.mounted.entry(container.pod_uid.clone()).or_insert_with(names);
                 }
             }
@@ -175,6 +177,18 @@ fn volumes_of<'w>(pod: &'w Pod, world: &'w World) -> impl Iterator<Item = &'w Pe
     })
 }
 
+/// A kubelet neither mounts nor reports a volume that no container uses.
+fn is_mounted(volume: &PersistentVolume, pod: &Pod) -> bool {
+    let (spec, claim) = (pod.spec(), volume.spec().claim_ref().name());
+    let is_used = |name: &str| {
+        let mut containers = spec.containers().iter().chain(spec.init_containers().iter());
+        containers.any(|container| container.volume_mounts().iter().any(|mount| mount.name() == name))
+    };
+    spec.volumes()
+        .iter()
+        .any(|own| claim_name(pod.name(), own).as_deref() == Some(claim) && is_used(own.name()))
+}
+
 fn is_attachable(volume: &PersistentVolume) -> bool {
     is_of_driver(volume) && !volume.metadata().is_deleting()
 }
@@ -210,14 +224,17 @@ mod tests {
         scene.put("Node", named("n0").ready(true));
         scene.put(
             "PersistentVolume",
-            named("v").spec(json!({"accessModes": ["ReadWriteOnce"], "claimRef": {"uid": "c"}})),
+            named("v").spec(json!({"accessModes": ["ReadWriteOnce"], "claimRef": {"name": "c", "uid": "c"}})),
         );
         scene.put("PersistentVolumeClaim", claim("c").spec(json!({"volumeName": "v"})));
         assert_eq!(scene.write(controller(CONTROLLER), "VolumeAttachment", to("n0")), "");
         assert_eq!(scene.settled(), "unneeded-volume-is-detached");
         scene.put(
             "Pod",
-            pod("a").on("n0").spec(json!({"volumes": [{"persistentVolumeClaim": {"claimName": "c"}}]})),
+            pod("a").on("n0").spec(json!({
+                "containers": [{"name": "c", "volumeMounts": [{"name": "files"}]}],
+                "volumes": [{"name": "files", "persistentVolumeClaim": {"claimName": "c"}}],
+            })),
         );
         scene.start("a");
         scene.wait();
@@ -229,6 +246,18 @@ mod tests {
             scene.remove(controller(CONTROLLER), "VolumeAttachment", "to-n0"),
             "used-volume-stays-attached"
         );
+    }
+
+    #[test]
+    fn a_volume_is_mounted_only_if_a_container_uses_it() {
+        let volume = json!({"spec": {"claimRef": {"name": "c"}}});
+        for (mount, expected) in [("files", true), ("other", false)] {
+            let user = json!({"spec": {
+                "containers": [{"volumeMounts": [{"name": mount}]}],
+                "volumes": [{"name": "files", "persistentVolumeClaim": {"claimName": "c"}}],
+            }});
+            assert_eq!(is_mounted(PersistentVolume::of(&volume), Pod::of(&user)), expected);
+        }
     }
 
     #[test]

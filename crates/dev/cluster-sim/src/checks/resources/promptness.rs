@@ -20,6 +20,12 @@ const PATIENCE: Duration = Duration::from_secs(40);
 /// How much the requests of a pass may add to the pause between two attempts.
 const PASS: Duration = Duration::from_millis(250);
 
+/// The first pause of a work queue's back-off.
+const BACKOFF_BASE: Duration = Duration::from_millis(5);
+
+/// The longest pause of the namespace controller.
+const NAMESPACE_BACKOFF_MAX: Duration = Duration::from_secs(60);
+
 /// Finds the back-offs that outlast the recovery from a single failed request, because a fault hit each retry too.
 #[derive(Default)]
 struct Retries {
@@ -41,8 +47,16 @@ impl Retries {
         for &previous in failures.range(..(world.now - PERIOD)) {
             // A pause that has doubled three times doubles again.
             let pause = world.now.duration_since(previous).unsigned_abs();
-            if [2, 4, 8].into_iter().all(|part| has_near(previous - (pause - pause / part))) {
+            let has_doubled = [2, 4, 8].into_iter().all(|part| has_near(previous - (pause - pause / part)));
+            // Events cut pauses short, but their passes count as failures too. Only the length then shows a back-off.
+            let is_step = (12..=15_usize).any(|count| {
+                failures.len() > count && pause.abs_diff(BACKOFF_BASE * (1_u32 << count)) <= PASS
+            });
+            if has_doubled || is_step {
                 self.due = self.due.max(Some(world.now + pause * 2));
+            }
+            if request.sender.is("namespace-controller") && pause.abs_diff(NAMESPACE_BACKOFF_MAX) <= PASS {
+                self.due = self.due.max(Some(world.now + pause));
             }
         }
         failures.insert(world.now);
@@ -149,7 +163,10 @@ mod tests {
     #[test]
     fn a_violation_may_last_while_a_flaky_controller_backs_off() {
         let broken = "default-account-exists-promptly";
-        for (pauses, expected) in [([0, 5, 10, 20, 40], ""), ([0, 5, 10, 30, 30], broken)] {
+        let hurried = [[1; 14].as_slice(), &[41]].concat();
+        let cases: [(&[_], &str); 4] =
+            [(&[0, 5, 10, 20, 40], ""), (&[0, 5, 10, 30, 30], broken), (&hurried, ""), (&[0, 41], broken)];
+        for (pauses, expected) in cases {
             let mut scene = Scene::new(Prompt::new(Namespaces::default(), &["default-account-exists"]));
             scene.begin(Fault::Flaky {
                 of: Component::ControllerManager(0),
@@ -158,7 +175,7 @@ mod tests {
                 effect: Effect::Error,
                 lasts: Span::seconds(900),
             });
-            for seconds in pauses {
+            for &seconds in pauses {
                 let failure = Occurrence::Response { request: request("serviceaccounts"), status: 500 };
                 assert!(scene.after(seconds * 1000, &failure).is_ok());
             }
