@@ -142,13 +142,23 @@ jobs:
           path: fuzz/artifacts
 
   conformance:
+    name: conformance ${{ matrix.version }}
+    strategy:
+      fail-fast: false
+      matrix:
+        # The default release, and the newest one.
+        version: [v1.36.2, v1.37.0]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     container:
       image: rust:1.95.0-bookworm
       options: --privileged --init --cgroupns=host --volume /tmp --volume /var/tmp
     env:
-      KUBERNETES_VERSION: v1.36.2
+      KUBERNETES_VERSION: ${{ matrix.version }}
+      # For PRODUCT.yaml; see scripts/conformance-submission.
+      VENDOR: ${{ vars.CONFORMANCE_VENDOR || github.repository_owner }}
+      REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}
+      CONTACT_EMAIL: ${{ vars.CONFORMANCE_CONTACT_EMAIL }}
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
@@ -173,5 +183,5 @@ jobs:
       - if: ${{ !cancelled() }}
         uses: actions/upload-artifact@330a01c490aca151604b8cf639adc76d48f6c5d4 # v5.0.0
         with:
-          name: conformance-report
-          path: /var/tmp/suite/report
+          name: conformance-${{ matrix.version }}
+          path: /var/tmp/suite/submission
