@@ -7,14 +7,13 @@ use anyhow::{Context as _, Result};
 
 use crate::run_ok;
 
-/// A folder of `shared/`, which lies beside the checkout, or one folder further up.
+/// A folder of `target/shared`, which `scripts/fetch-shared` fills, or of a `shared` that several checkouts use: beside
+/// the checkout, or one folder further up.
 pub fn shared(folder: &str) -> Result<PathBuf> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
-    let places = ["../shared", "../../shared"].map(|place| root.join(place).join(folder));
+    let places = ["target/shared", "../shared", "../../shared"].map(|place| root.join(place).join(folder));
     let found = places.iter().find(|path| path.is_dir()).cloned();
-    found.with_context(|| {
-        format!("this test reads files of other projects, which are in neither of {places:?}")
-    })
+    found.with_context(|| format!("none of {places:?} exists; run scripts/fetch-shared"))
 }
 
 /// The manifests in `shared/manifests` as people hand them to `kubectl apply`: where each comes from, and its YAML.
