@@ -208,9 +208,9 @@ audit:
 	@scripts/install-deps deny
 	$(CARGO) deny check advisories
 
-# BENCH selects benchmarks, and BUILD describes another binary in ISOPOD; see docs/performance.md.
+# BENCH selects benchmarks, and `ISOPOD=PATH BUILD=published` measures the binary of a release; see docs/performance.md.
 bench: $(if $(ISOPOD),deps,build)
-	@[ -z "$(ISOPOD)" ] || [ -n "$$BUILD" ] || { echo "set BUILD to say how ISOPOD was built, e.g. BUILD='with PGO'" >&2; exit 1; }
+	@[ -z "$(ISOPOD)" ] || [ -n "$$BUILD" ] || { echo "set BUILD to make or published, to say how ISOPOD was built" >&2; exit 1; }
 	@scripts/install-deps test
 	$(if $(if $(BENCH),$(filter peer% scale% envtest%,$(BENCH)),all),@scripts/install-peer)
 	$(if $(if $(BENCH),$(filter system:dns,$(BENCH)),all),@scripts/install-deps dns)

@@ -59,7 +59,7 @@ impl Table {
     }
 }
 
-/// A row of the README's table.
+/// A row of the table of headlines, which the README repeats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "`label` describes each row")]
 pub enum Headline {
@@ -91,11 +91,11 @@ impl Headline {
         match self {
             Self::Startup => "Startup to node Ready, with an empty data directory",
             Self::PodStartup => "Pod startup latency, from creation to running container (median)",
-            Self::LocalCluster => "A local cluster of three nodes, Ready",
+            Self::LocalCluster => "Startup of a local cluster of three nodes",
             Self::IdleMemory => "Idle memory of the whole server",
-            Self::HundredPods => "Its memory with 100 pods, their shims included",
+            Self::HundredPods => "Memory of the server and the shims with 100 pods",
             Self::CpuRatio => "CPU time of upstream's API server and etcd, relative to isopod's",
-            Self::MemoryRatio => "Their memory, under the same load",
+            Self::MemoryRatio => "Memory of upstream's API server and etcd, relative to isopod's",
             Self::LargeClusterMemory => {
                 "Memory of the control plane with 5,000 simulated nodes and 150,000 pods"
             }

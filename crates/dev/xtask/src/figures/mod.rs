@@ -2,12 +2,13 @@
 //!
 //! `scripts/bench` calls both subcommands:
 //!
-//! - `origin RECORDS BINARY [BUILD]` prints the line that precedes a benchmark's rows in the file of records. `BUILD`
-//!   describes a binary other than that of `make build`. It refuses early what `write` would refuse hours later.
+//! - `origin RECORDS BINARY BUILD` prints the line that precedes a benchmark's rows in the file of records. `BUILD` is
+//!   `make` or `published`. It refuses early what `write` would refuse hours later.
 //! - `write RECORDS` rewrites the pages.
 //!
 //! A published figure is never attributed to a commit, build or machine other than its own.
 
+mod headlines;
 mod origin;
 mod pages;
 mod records;
@@ -25,12 +26,10 @@ pub(crate) fn run(args: impl Iterator<Item = String>) -> Result<()> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..");
     let args: Vec<String> = args.collect();
     match args.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        ["origin", records, binary] => print_origin(&root, records, binary, Build::Make),
-        ["origin", records, binary, build] => {
-            print_origin(&root, records, binary, Build::Other(build.to_owned()))
-        }
+        ["origin", records, binary, "make"] => print_origin(&root, records, binary, Build::Make),
+        ["origin", records, binary, "published"] => print_origin(&root, records, binary, Build::Published),
         ["write", records] => write(&root, records),
-        _ => bail!("usage: cargo xtask figures origin RECORDS BINARY [BUILD] | write RECORDS"),
+        _ => bail!("usage: cargo xtask figures origin RECORDS BINARY make|published | write RECORDS"),
     }
 }
 
@@ -52,9 +51,10 @@ fn write(root: &Path, path: &str) -> Result<()> {
     ensure!(*measured == head, "the records are of commit {measured}, but the checkout is at {head}");
     let (page, readme) = (root.join(PAGE), root.join(README));
     let new_page = pages::performance(&std::fs::read_to_string(&page)?, &records).context(PAGE)?;
-    let new_readme = pages::readme(&std::fs::read_to_string(&readme)?, &records).context(README)?;
+    let new_readme =
+        pages::readme(&std::fs::read_to_string(&readme)?, &new_page, &records).context(README)?;
     std::fs::write(page, new_page)?;
     std::fs::write(readme, new_readme)?;
-    println!("tables written to {PAGE}: {}", records.tables.len());
+    println!("the figures are in {PAGE} and {README}");
     Ok(())
 }

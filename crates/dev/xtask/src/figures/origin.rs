@@ -8,12 +8,12 @@ use std::path::Path;
 use std::process::Command;
 
 /// How the measured binary was built.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Build {
-    /// By `make build`, as in the README's quick start.
+    /// By `make build`.
     Make,
-    /// As this text says.
-    Other(String),
+    /// By `make release` with a PGO profile.
+    Published,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -31,20 +31,11 @@ impl Origin {
         check_version(&output(Command::new(binary).arg("version"))?, &commit)?;
         Ok(Self { commit, build, machine: machine()? })
     }
-
-    /// The build in a line that `Display` wrote.
-    pub(super) fn build_in(line: &str) -> Option<&str> {
-        Some(line.split_once("; build: ")?.1.split_once("; machine: ")?.0)
-    }
 }
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let build = match &self.build {
-            Build::Make => "`make build`",
-            Build::Other(text) => text.as_str(),
-        };
-        write!(f, "Commit: `{:.8}`; build: {build}; machine: {}.", self.commit, self.machine)
+        write!(f, "Commit: `{:.8}`; machine: {}.", self.commit, self.machine)
     }
 }
 

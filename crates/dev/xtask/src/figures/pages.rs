@@ -1,25 +1,24 @@
 //! Rewrites the marked regions of docs/performance.md and the README.
 //!
-//! A region is the text between `<!-- figures: NAME -->` and `<!-- end -->`. What the records lack keeps its values and
-//! is marked as earlier, since the page's one line about commit, build and machine no longer describes it.
+//! A region is the text between `<!-- figures: NAME -->` and `<!-- end -->`. A table without a region is not published.
+//! When the page's line about commit and machine changes, what the records lack keeps its values and is marked as earlier.
 
-use super::origin::{Build, Origin};
+use super::origin::Build;
 use super::records::Records;
-use super::table;
-use anyhow::{Context, Result, bail, ensure};
-use isopod_figures::{Headline, Table};
+use super::{headlines, table};
+use anyhow::{Context, Result, bail};
+use isopod_figures::Table;
 
 const BEGIN: &str = "<!-- figures: ";
 const END: &str = "<!-- end -->";
-/// The region with the commit, build and machine.
+/// The region with the commit and the machine.
 const ORIGIN: &str = "origin";
-/// The README's region.
+/// The README's region with the machine.
+const MACHINE: &str = "machine";
+/// The region that both pages have.
 const HEADLINES: &str = "headlines";
-/// Begins the caption of a table that is not of the page's commit.
-const EARLIER_TABLE: &str = "*Earlier figures";
-/// Ends such a cell of the README.
-const EARLIER_CELL: &str = " (earlier commit)";
-const NOT_MEASURED: &str = "not measured";
+/// The caption of a table that is not of the page's commit and machine.
+const EARLIER_TABLE: &str = "*Earlier figures, of another commit or machine.*";
 
 /// Replaces the text of each region by the result of `change` for its name and text.
 fn rewrite(mut page: &str, mut change: impl FnMut(&str, &str) -> Result<String>) -> Result<String> {
@@ -34,71 +33,54 @@ fn rewrite(mut page: &str, mut change: impl FnMut(&str, &str) -> Result<String>)
     Ok(new + page)
 }
 
-pub(super) fn performance(page: &str, records: &Records) -> Result<String> {
-    let (mut unwritten, mut earlier_origin) = (records.tables.clone(), None);
-    let page = rewrite(page, |name, text| {
-        if name == ORIGIN {
-            earlier_origin = Some(text.to_owned());
-            return Ok(records.origin.to_string());
-        }
-        let earlier_origin = earlier_origin.as_deref().context("no origin precedes the tables")?;
-        let table: Table = serde_json::from_value(name.into())?;
-        if let Some(rows) = unwritten.remove(&table) {
-            return Ok(table::render(&rows));
-        }
-        if text.starts_with(EARLIER_TABLE) {
-            return Ok(text.to_owned());
-        }
-        let build = Origin::build_in(earlier_origin).with_context(|| format!("{name} has no known build"))?;
-        Ok(format!("{EARLIER_TABLE}; build: {build}.*\n\n{text}"))
-    })?;
-    ensure!(unwritten.is_empty(), "these tables have no region: {:?}", unwritten.keys());
-    Ok(page)
+fn region<'a>(page: &'a str, name: &str) -> Result<&'a str> {
+    let text = page.split_once(&format!("{BEGIN}{name} -->\n")).and_then(|(_, rest)| rest.split_once(END));
+    Ok(text.with_context(|| format!("the region {name} is missing"))?.0.trim())
 }
 
-/// Fills the second column, which is for the binary of the quick start. Another build changes nothing.
-pub(super) fn readme(page: &str, records: &Records) -> Result<String> {
-    if records.origin.build != Build::Make {
-        return Ok(page.to_owned());
-    }
+/// The tables are of `make build`; the published build has only its column of the headlines.
+pub(super) fn performance(page: &str, records: &Records) -> Result<String> {
+    let origin = records.origin.to_string();
+    let is_current = region(page, ORIGIN)? == origin;
     rewrite(page, |name, text| match name {
-        ORIGIN => Ok(records.origin.to_string()),
-        HEADLINES => {
-            Headline::ALL.into_iter().try_fold(text.to_owned(), |text, row| headline(&text, row, records))
+        ORIGIN => Ok(origin.clone()),
+        HEADLINES => Ok(headlines::update(text, records, is_current)),
+        _ => {
+            let table: Table = serde_json::from_value(name.into())?;
+            Ok(match records.tables.get(&table).filter(|_| records.origin.build == Build::Make) {
+                Some(rows) => table::render(rows),
+                None if is_current || text.starts_with(EARLIER_TABLE) => text.to_owned(),
+                None => format!("{EARLIER_TABLE}\n\n{text}"),
+            })
         }
-        _ => bail!("unknown region {name}"),
     })
 }
 
-fn headline(table: &str, headline: Headline, records: &Records) -> Result<String> {
-    let start = format!("| {} | ", headline.label());
-    let (before, rest) = table.split_once(&start).with_context(|| format!("no line begins with {start}"))?;
-    let (old, after) = rest.split_once(" |").with_context(|| format!("nothing follows {start}"))?;
-    let mut figures = records.tables.values().flatten().flat_map(|row| &row.figures);
-    let cell = match figures.find(|figure| figure.headline == Some(headline)) {
-        Some(figure) => figure.text(),
-        None if old == NOT_MEASURED || old.ends_with(EARLIER_CELL) => old.to_owned(),
-        None => format!("{old}{EARLIER_CELL}"),
-    };
-    Ok(format!("{before}{start}{cell} |{after}"))
+/// Repeats the headlines of the page that [`performance`] has written.
+pub(super) fn readme(page: &str, performance: &str, records: &Records) -> Result<String> {
+    rewrite(page, |name, _| match name {
+        MACHINE => Ok(format!("Measured on {}.", records.origin.machine)),
+        HEADLINES => Ok(region(performance, HEADLINES)?.to_owned()),
+        _ => bail!("unknown region {name}"),
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::figures::records::tests::{origin, run};
-    use isopod_figures::{Row, Unit};
+    use isopod_figures::{Headline, Row, Unit};
 
     const PAGE: &str = "\
 # Performance
 <!-- figures: origin -->
 
-Commit: `aaaaaaaa`; build: PGO; machine: 8 cores.
+Commit: `aaaaaaaa`; machine: 8 cores.
 
 <!-- end -->
 <!-- figures: Node -->
 
-*Earlier figures; build: other.*
+*Earlier figures, of another commit or machine.*
 
 | node |
 
@@ -110,13 +92,15 @@ Prose.
 
 <!-- end -->
 ";
+    const COMMITTED_PAGE: &str = include_str!("../../../../../docs/performance.md");
+    const COMMITTED_README: &str = include_str!("../../../../../README.md");
 
     fn records(build: Build, rows: Vec<Row>) -> Records {
         Records::parse(&run(&origin("0123456789abcdef", build), rows)).unwrap()
     }
 
-    fn startup() -> Row {
-        Table::Node.row("startup").result(123.0, Unit::Milliseconds).headline(Headline::Startup)
+    fn startup(milliseconds: f64) -> Row {
+        Table::Node.row("startup").result(milliseconds, Unit::Milliseconds).headline(Headline::Startup)
     }
 
     #[test]
@@ -125,7 +109,7 @@ Prose.
 # Performance
 <!-- figures: origin -->
 
-Commit: `01234567`; build: `make build`; machine: 2 cores.
+Commit: `01234567`; machine: 2 cores.
 
 <!-- end -->
 <!-- figures: Node -->
@@ -138,46 +122,40 @@ Commit: `01234567`; build: `make build`; machine: 2 cores.
 Prose.
 <!-- figures: Metrics -->
 
-*Earlier figures; build: PGO.*
+*Earlier figures, of another commit or machine.*
 
 | metrics |
 
 <!-- end -->
 ";
-        let records = records(Build::Make, vec![startup()]);
+        let records = records(Build::Make, vec![startup(123.0), Table::Bind.row("not published")]);
         assert_eq!(performance(PAGE, &records).unwrap(), expected);
         assert_eq!(performance(expected, &records).unwrap(), expected);
     }
 
     #[test]
-    fn missing_unknown_and_unterminated_regions_are_refused() {
-        let error = |page: &str, row| {
-            format!("{:#}", performance(page, &records(Build::Make, vec![row])).unwrap_err())
-        };
-        assert!(error(PAGE, Table::Bind.row("a")).contains("have no region: [Bind]"));
-        assert!(error(&PAGE.replace("Metrics", "Metric"), startup()).contains("unknown variant `Metric`"));
-        assert!(error(&PAGE.replacen(END, "", 1), startup()).contains("origin has no end"));
+    fn unknown_and_unterminated_regions_are_refused() {
+        let records = records(Build::Make, vec![startup(123.0)]);
+        let error = |page: &str| format!("{:#}", performance(page, &records).unwrap_err());
+        assert!(error(&PAGE.replace("Metrics", "Metric")).contains("unknown variant `Metric`"));
+        assert!(error(&PAGE.replacen(END, "", 1)).contains("origin has no end"));
     }
 
     #[test]
-    fn committed_page_has_only_known_and_attributed_tables() {
-        let page = include_str!("../../../../../docs/performance.md");
-        let new = performance(page, &records(Build::Make, vec![startup()])).unwrap();
-        assert_eq!(new.matches(EARLIER_TABLE).count(), page.matches(BEGIN).count() - 2);
+    fn published_build_changes_only_the_headlines_of_both_pages() {
+        let made_locally = performance(COMMITTED_PAGE, &records(Build::Make, vec![startup(123.0)])).unwrap();
+        let published = records(Build::Published, vec![startup(45.0)]);
+        let page = performance(&made_locally, &published).unwrap();
+        let rest = |page: &str| page.replace(region(page, HEADLINES).unwrap(), "");
+        assert_eq!(rest(&page), rest(&made_locally));
+
+        let readme = readme(COMMITTED_README, &page, &published).unwrap();
+        assert!(readme.contains("| 123 ms | 45 ms |") && readme.contains("on 2 cores."), "{readme}");
+        assert!(!readme.contains("01234567"), "{readme}");
     }
 
     #[test]
-    fn readme_column_takes_only_figures_of_make_build() {
-        let page = include_str!("../../../../../README.md");
-        let other = records(Build::Other("PGO".to_owned()), vec![startup()]);
-        assert_eq!(readme(page, &other).unwrap(), page);
-
-        let cell = |text: &str| format!("| {} | {text} |", Headline::Startup.label());
-        let measured = readme(page, &records(Build::Make, vec![startup()])).unwrap();
-        assert!(measured.contains(&cell("123 ms")) && measured.contains("`01234567`"), "{measured}");
-        let without = records(Build::Make, Vec::new());
-        let later = readme(&measured, &without).unwrap();
-        assert!(later.contains(&cell("123 ms (earlier commit)")), "{later}");
-        assert_eq!(readme(&later, &without).unwrap(), later);
+    fn committed_readme_repeats_the_headlines() {
+        assert_eq!(region(COMMITTED_README, HEADLINES).unwrap(), region(COMMITTED_PAGE, HEADLINES).unwrap());
     }
 }

@@ -30,7 +30,7 @@ impl Records {
                 Line::Origin(origin) => {
                     let first = records
                         .get_or_insert_with(|| Self { origin: origin.clone(), tables: BTreeMap::new() });
-                    ensure!(first.origin == origin, "two runs differ:\n{}\n{origin}", first.origin);
+                    ensure!(first.origin == origin, "two runs differ:\n{:?}\n{origin:?}", first.origin);
                     of_this_run.clear();
                 }
                 Line::Row(row) => {
@@ -93,7 +93,7 @@ pub(super) mod tests {
         let first = origin("abc", Build::Make);
         for other in [
             origin("abd", Build::Make),
-            origin("abc", Build::Other("PGO".to_owned())),
+            origin("abc", Build::Published),
             Origin { machine: "4 cores".to_owned(), ..first.clone() },
         ] {
             let text = [run(&first, Vec::new()), run(&other, Vec::new())].concat();
