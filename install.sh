@@ -83,7 +83,7 @@ parse_arguments() {
             --uninstall) uninstall=yes ;;
             --purge) purge=yes ;;
             -h | --help) usage && exit ;;
-            --token | --token=*) die "every user can read a command line: use --token-file or ISOPOD_TOKEN" ;;
+            --token | --token=*) die "--token would be visible to every user of this machine: use --token-file or ISOPOD_TOKEN" ;;
             --*=*) set_option "$option" "${1#*=}" ;;
             --*)
                 set_option "$option" "${2:-}"

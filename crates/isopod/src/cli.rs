@@ -31,7 +31,7 @@ pub(crate) enum Command {
     Status(isopod_status::StatusArgs),
     /// Find out why a workload does not run or a request fails, and how to fix it
     Why(isopod_status::why::WhyArgs),
-    /// Print the logs of a workload's pods, including pods that are gone
+    /// Print the logs of a workload's pods, including deleted pods
     Logs(isopod_status::why::logs::LogsArgs),
     /// Check this machine for the requirements and suggest fixes
     Check(ParsedFlags<ServerArgs>),

@@ -75,7 +75,8 @@ pub(crate) fn recall(
         return Ok((merged, Vec::new()));
     }
     let (mut saved, mut used, mut remarks) = (SavedFlags::read(&path)?, SavedFlags::default(), Vec::new());
-    let hint = "a flag of the last start cannot be used: pass it another value, or use --reset-flags";
+    let hint =
+        "a flag of the last start cannot be used: pass that flag with another value, or use --reset-flags";
     if let Some(file) = saved.0.remove(CONFIG).and_then(|mut files| files.pop())
         && !command_line.values.0.contains_key(CONFIG)
         && merged.merged_file.as_deref() != Some(Path::new(&file))

@@ -21,7 +21,7 @@ fn has_kind(error: &Error, kind: ErrorKind) -> bool {
 pub(crate) fn after(error: &Error) -> &'static str {
     let is_of_api = error.chain().any(|cause| cause.is::<kube::Error>());
     if has_kind(error, ErrorKind::AddrInUse) {
-        "; stop the program that has the port (`ss -ltunp` names it), or choose another port"
+        "; stop the program that uses the port (`ss -ltunp` names it), or choose another port"
     } else if is_of_api && has_kind(error, ErrorKind::ConnectionRefused) {
         "; no API server runs there: see `isopod status` on its machine, or `isopod cluster list` for a local cluster"
     } else {

@@ -91,8 +91,8 @@ async fn cluster(args: &AgentArgs, target: Option<Join>, kubelet_dir: &std::path
     if let Some(known) = Joined::read(data_dir)? {
         if let Some(name) = args.node_name.as_ref().filter(|name| **name != known.node) {
             bail!(
-                "--node-name is {name}, but this node already joined as {:?}: use that name, to which its \
-                 volumes are tied, or change it with `isopod rejoin --node-name`",
+                "--node-name is {name}, but this node already joined as {:?}: the node's volumes are tied \
+                 to that name, so keep it, or change it with `isopod rejoin --node-name`",
                 known.node
             );
         }

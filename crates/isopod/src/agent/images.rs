@@ -126,7 +126,7 @@ impl ClusterImages {
         }
         let published =
             timeout(API_TIME_MAX, published_tag(self.client.clone(), &image.repository, tag)).await;
-        let unknown = "the API server cannot tell which build is current";
+        let unknown = "failed to get the tag's current digest from the API server";
         match published.context(unknown)?.context(unknown)? {
             PublishedTag::Current(digest) => Ok(Some(digest)),
             PublishedTag::Unlisted => bail!("the registry has not listed the tag"),

@@ -124,7 +124,7 @@ pub(crate) fn ignored(selection: &Selection, pairs: &[String]) -> Vec<String> {
         let why = match GateSpec::find(gate.name(), release) {
             _ if selection.gates.has(gate) == on => return None,
             _ if gate.can_be_switched_in(release) => {
-                "a later setting or a gate that it depends on decides".to_owned()
+                "a later setting, or a gate that this one depends on, overrides it".to_owned()
             }
             None => format!("Kubernetes {release} does not have this gate"),
             Some(spec) if spec.is_locked => format!("Kubernetes {release} has locked this gate"),

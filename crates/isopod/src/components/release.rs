@@ -24,10 +24,11 @@ impl ReleaseFlag {
 pub(crate) struct EmulationFlags {
     #[command(flatten)]
     binary: ReleaseFlag,
-    /// Have the APIs and feature gates of this release, but the fields and the other behavior of --kubernetes-version
+    /// Emulate the APIs and feature gates of this release; fields and all other behavior still follow
+    /// --kubernetes-version
     #[arg(long, value_parser = parse, value_name = "VERSION", help_heading = "Kubernetes version")]
     emulated_version: Option<Release>,
-    /// Oldest release that must be able to read what is stored [default: the one before the emulated version]
+    /// Oldest release that must be able to read the stored objects [default: the one before the emulated version]
     #[arg(long, value_parser = parse, value_name = "VERSION", help_heading = "Kubernetes version")]
     min_compatibility_version: Option<Release>,
 }

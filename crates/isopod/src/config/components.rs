@@ -35,7 +35,7 @@ impl Config {
         let others = self.cluster_cidrs.iter().chain(&self.service_cidrs).copied();
         let mut others = others.chain(self.flags.api_vip.map(IpNet::from));
         if let Some(other) = others.find(|other| pool.iter().any(|range| range.overlaps(*other))) {
-            bail!("--load-balancer-pool overlaps {other}, which the cluster uses otherwise");
+            bail!("--load-balancer-pool overlaps {other}, which the cluster already uses");
         }
         ensure!(
             pool.is_empty() || self.controller_manager()?.enables("service-lb-controller"),

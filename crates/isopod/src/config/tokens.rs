@@ -57,7 +57,7 @@ impl ServerTokens {
         let (token, agent_token) = (read("token", token)?, read("agent-token", agent_token)?);
         if let Some(JoinToken::Issued(_)) = agent_token {
             bail!(
-                "--agent-token takes a secret of your own; a token from `isopod token create` works without it"
+                "--agent-token takes a secret of your own; a token from `isopod token create` works without this flag"
             );
         }
         ensure!(

@@ -12,8 +12,8 @@ const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 /// The CA, and the account there.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct AcmeFlags {
-    /// Order certificates for the Ingresses and Gateways with the annotation kubernetes.io/tls-acme, with this contact
-    /// address; this accepts the CA's terms of service
+    /// Contact address for ACME; enables certificates for Ingresses and Gateways annotated kubernetes.io/tls-acme, and
+    /// accepts the CA's terms of service
     #[arg(long, value_name = "EMAIL", help_heading = "Networking")]
     acme_email: Option<String>,
     /// Directory URL of the ACME CA [default: Let's Encrypt's]

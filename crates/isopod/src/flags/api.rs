@@ -42,7 +42,8 @@ pub(crate) struct ApiFlags {
     /// Limit the size of the events in the audit log
     #[arg(long, switch = false, help_heading = "Audit logging")]
     pub(crate) audit_log_truncate_enabled: bool,
-    /// With truncation, a larger event is written without its bodies, or dropped if it is still too large
+    /// Maximum event size if truncation is enabled; a larger event is written without its request and response bodies,
+    /// or dropped if it is still too large
     #[arg(long, default_value_t = 100 << 10, value_name = "BYTES", help_heading = "Audit logging")]
     pub(crate) audit_log_truncate_max_event_size: usize,
     /// Audit policy file (audit.k8s.io/v1 Policy) [default: Metadata level for everything except the cluster's own

@@ -15,7 +15,8 @@ pub(crate) struct AuditWebhookFlags {
     /// Kubeconfig of a webhook that receives audit events [default: none]
     #[arg(long, value_name = "FILE", help_heading = "Audit logging")]
     audit_webhook_config_file: Option<PathBuf>,
-    /// batch, or blocking to send events without waiting for more; requests never wait for the webhook
+    /// How audit events are sent: batch, or blocking to send each event immediately; API requests never wait for the
+    /// webhook
     #[arg(long, default_value = "batch", value_name = "MODE", help_heading = "Audit logging")]
     audit_webhook_mode: String,
     /// Number of events that may wait for the webhook before new ones are dropped
@@ -35,7 +36,8 @@ pub(crate) struct AuditWebhookFlags {
     /// Limit the size of the events and batches that are sent to the webhook
     #[arg(long, switch = false, help_heading = "Audit logging")]
     audit_webhook_truncate_enabled: bool,
-    /// With truncation, a larger event is sent without its bodies, or dropped if it is still too large
+    /// Maximum event size if truncation is enabled; a larger event is sent without its request and response bodies, or
+    /// dropped if it is still too large
     #[arg(long, default_value_t = 100 << 10, value_name = "BYTES", help_heading = "Audit logging")]
     audit_webhook_truncate_max_event_size: usize,
     /// With truncation, the maximum size of the events in one request to the webhook

@@ -184,7 +184,7 @@ fn merge_files<A: NodeCommand>(
         read_file::<A>(file, foreign, &mut entries)?;
         for Entry { location, .. } in earlier.iter().flat_map(|earlier| overridden(earlier, &entries)) {
             notes.push(format!(
-                "{location} has no effect: a flag of `isopod up` overrides it until you remove that from {}",
+                "{location} has no effect: a flag of `isopod up` overrides it until you remove that flag from {}",
                 file.display()
             ));
         }

@@ -26,8 +26,8 @@ pub(crate) fn disable(name: &str, ingress: &mut bool, controllers: &mut Vec<Stri
         (_, Ok(component)) => component.disable(ingress, controllers).map(str::to_owned),
         ("", _) => None,
         (name, _) => Some(format!(
-            "--disable {name} has no effect: no built-in component has this name; a file {name}.yaml.skip beside an \
-             add-on skips it"
+            "--disable {name} has no effect: no built-in component has this name; to skip an add-on, \
+             create the file {name}.yaml.skip beside it"
         )),
     }
 }

@@ -27,8 +27,8 @@ pub(crate) struct IdentityFlags {
     /// How long to cache responses of the authentication webhook [default: 2m]
     #[arg(long, value_name = "DURATION", help_heading = "Authentication")]
     pub(crate) authentication_token_webhook_cache_ttl: Option<String>,
-    /// Ordered list of authorizers: Node, RBAC, Webhook; Node and RBAC are both enabled unless the list contains
-    /// Webhook, in which case exactly the listed ones are [default: Node,RBAC]
+    /// Ordered list of authorizers: Node, RBAC, Webhook; if the list contains Webhook, only the listed authorizers are
+    /// enabled; otherwise Node and RBAC are both enabled [default: Node,RBAC]
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Authorization")]
     pub(crate) authorization_mode: Vec<String>,
     /// AuthorizationConfiguration file (apiserver.config.k8s.io/v1), instead of --authorization-mode [default: none]

@@ -26,7 +26,7 @@ pub(crate) struct NodeNetworkFlags {
     /// Overlay network between nodes that have no direct route: vxlan, or auto to use WireGuard if available
     #[arg(long, default_value = "auto", value_name = "MODE", help_heading = "Networking")]
     overlay: String,
-    /// Use the overlay network also between this node and those on its link, instead of testing for a direct route
+    /// Use the overlay network even for nodes on the same link as this node, instead of testing for a direct route
     #[arg(long, switch = false, help_heading = "Networking")]
     force_overlay: bool,
     /// WireGuard endpoint at which nodes behind NAT reach this node [default: the node IP, port 8473]

@@ -18,7 +18,8 @@ pub(crate) struct RequestFlags {
     #[arg(long, default_value = "1m", value_parser = duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "API server")]
     request_timeout: Duration,
-    /// A watch that sets no timeout ends after a random time between this and twice this; 0 selects the default
+    /// Minimum duration of a watch that sets no timeout; the server ends the watch at a random time up to twice this
+    /// value; 0 selects the default
     #[arg(long, default_value_t = 1800, value_name = "SECONDS", help_heading = "API server")]
     min_request_timeout: u32,
     /// How long to keep serving after SIGTERM while /readyz fails, so that load balancers can remove this server
@@ -94,6 +95,6 @@ impl RequestFlags {
 /// A pattern that upstream refuses allows no origin here, and does not keep a server from starting.
 fn is_usable(pattern: &str) -> bool {
     let warn =
-        |error: &CorsError| tracing::warn!("--cors-allowed-origins: a pattern allows no origin: {error}");
+        |error: &CorsError| tracing::warn!("--cors-allowed-origins: ignoring an invalid pattern: {error}");
     !pattern.is_empty() && AllowedOrigins::new(&[pattern.to_owned()]).inspect_err(warn).is_ok()
 }

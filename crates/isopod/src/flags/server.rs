@@ -69,8 +69,8 @@ pub(crate) struct ServerArgs {
     #[arg(long, default_value = "30000-32767", value_parser = port_range)]
     #[arg(value_name = "MIN-MAX", help_heading = "Networking")]
     pub(crate) service_node_port_range: RangeInclusive<u16>,
-    /// Address of the cluster DNS Service, in the first Service CIDR; the same on every server and at every start
-    /// [default: the tenth address of that CIDR]
+    /// Address of the cluster DNS Service, in the first Service CIDR; must be the same on every server and at every
+    /// start [default: the tenth address of the first Service CIDR]
     #[arg(long, value_delimiter = ',', value_name = "IP", help_heading = "Networking")]
     pub(crate) cluster_dns: Vec<IpAddr>,
     /// DNS domain of the cluster
@@ -98,22 +98,23 @@ pub(crate) struct ServerArgs {
     /// URL of a server whose cluster to join, e.g. https://HOST:6443
     #[arg(long, value_name = "URL", help_heading = "High availability")]
     pub(crate) server: Option<String>,
-    /// Join token from `isopod token create`, or a secret of your own, of at least 16 characters, with which servers and
-    /// agents may join; @FILE reads it from a file
+    /// Join token from `isopod token create`, or a shared secret that you choose (at least 16 characters), which lets
+    /// servers and agents join; @FILE reads it from a file
     #[arg(long, value_name = "TOKEN", help_heading = "High availability")]
     pub(crate) token: Option<String>,
-    /// Secret of your own, of at least 16 characters, with which only agents may join; @FILE reads it from a file
+    /// Shared secret that you choose, at least 16 characters long, which lets agents join but not servers; @FILE reads
+    /// it from a file
     #[arg(long, value_name = "TOKEN", help_heading = "API server")]
     pub(crate) agent_token: Option<String>,
-    /// Virtual IP for the API, which one healthy server at a time holds: an unused address in the servers' subnet, the
-    /// same on every server
+    /// Virtual IP for the API server, held by one healthy server at a time; must be an unused address in the servers'
+    /// subnet, and the same on every server
     #[arg(long, value_name = "ADDRESS", help_heading = "High availability")]
     pub(crate) api_vip: Option<IpAddr>,
     /// Storage quota of the embedded etcd, in bytes or as a quantity such as 4Gi; at least 32Mi [default: 25% of
     /// memory, at most 2Gi]
     #[arg(long, value_name = "SIZE", help_heading = "etcd")]
     pub(crate) quota_backend_bytes: Option<String>,
-    /// Disk space that the embedded etcd holds in advance, so that it can write while a pod has filled the disk; 0 for
+    /// Disk space that the embedded etcd preallocates, so that etcd can still write if a pod fills the disk; 0 for
     /// none, or 16Mi to 1Gi [default: 32Mi]
     #[arg(long, value_name = "SIZE", help_heading = "etcd")]
     pub(crate) etcd_disk_reserve: Option<String>,
@@ -137,7 +138,7 @@ pub(crate) struct ServerArgs {
     #[command(flatten)]
     pub(crate) acme: super::acme::AcmeFlags,
     /// Unused addresses in the nodes' subnet for LoadBalancer Services and Gateways, as CIDRs or ranges such as
-    /// 192.0.2.10-192.0.2.20; the same on every server [default: the nodes' own addresses]
+    /// 192.0.2.10-192.0.2.20; must be the same on every server [default: the nodes' own addresses]
     #[arg(long, value_delimiter = ',', value_name = "LIST", help_heading = "Networking")]
     pub(crate) load_balancer_pool: Vec<isopod_controller_manager::PoolRange>,
     /// Serve an OCI registry whose images every node can run, on one server; beyond loopback it requires TLS and a
@@ -148,7 +149,7 @@ pub(crate) struct ServerArgs {
     /// Address from which the host of a local cluster connects to a loopback --registry on the node IP
     #[arg(long, hide = true, value_name = "IP")]
     pub(crate) registry_host: Option<IpAddr>,
-    /// Let nodes take the layers of images from each other before they ask a registry; the same on every server
+    /// Let nodes pull image layers from each other before they try a registry; must be the same on every server
     #[arg(long, switch = false, help_heading = "Images and registries")]
     pub(crate) share_images: bool,
     /// Directory of static pod manifests [default: <data-dir>/manifests]
@@ -157,7 +158,7 @@ pub(crate) struct ServerArgs {
     #[command(flatten)]
     pub(crate) log: LogFlags,
     /// Serve the metrics of the scheduler, controller manager, kube-proxy and DNS on the node IPs, with Services for
-    /// Prometheus; the same on every server [default: while the ServiceMonitor CRD exists]
+    /// Prometheus; must be the same on every server [default: while the ServiceMonitor CRD exists]
     #[arg(long, optional_switch(), help_heading = "Networking")]
     pub(crate) metrics_targets: Option<bool>,
     /// How long a node may miss heartbeats before it is marked Unknown

@@ -23,8 +23,9 @@ pub(crate) enum TokenKeys {
 /// The issuer, audiences and lifetime of service account tokens.
 #[derive(Args, Debug, Clone)]
 pub(crate) struct ServiceAccountFlags {
-    /// Issuer of service account tokens; the first issues tokens, and tokens of all are accepted; required for
-    /// kube-apiserver [default: https://kubernetes.default.svc.<cluster-domain>, which `isopod server` always accepts]
+    /// Issuers of service account tokens; new tokens name the first issuer, and tokens from any listed issuer are
+    /// accepted; required for kube-apiserver [default: https://kubernetes.default.svc.<cluster-domain>, which `isopod
+    /// server` always accepts]
     #[arg(long, value_delimiter = ',', value_name = "URL", help_heading = "Authentication")]
     service_account_issuer: Vec<String>,
     /// Token audiences that the API server accepts; `isopod server` adds its default issuer [default: the values of

@@ -23,10 +23,10 @@ pub(crate) struct ImportArgs {
     /// etcd snapshot to read the objects from [default: the cluster's datastore on this machine]
     #[arg(long, global = true, value_name = "FILE")]
     etcd_snapshot: Option<PathBuf>,
-    /// Directory below which the cluster's files are, such as the mounted disk of another machine
+    /// Root directory of the source cluster's files, such as the mounted disk of another machine
     #[arg(long, global = true, default_value = "/", value_name = "DIR")]
     source_root: PathBuf,
-    /// Settings of the plan to leave out, by name
+    /// Names of settings in the import plan to leave out
     #[arg(long, global = true, value_delimiter = ',', value_name = "LIST")]
     without: Vec<String>,
     #[command(subcommand)]

@@ -164,7 +164,7 @@ fn status_reports_on_healthy_degraded_and_unreachable_clusters() -> Result<()> {
     // The server accepts connections and never answers.
     signal("STOP", cluster.pid()?)?;
     let seen = status_shows(status(&[]), false, "the server is suspended: resume it with `kill -CONT")
-        .and_then(|_| status_shows(agent.isopod("status"), false, "no server returns this node"));
+        .and_then(|_| status_shows(agent.isopod("status"), false, "failed to get this Node from any server"));
     signal("CONT", cluster.pid()?)?;
     seen?;
     // So does one whose packets are lost.

@@ -20,8 +20,8 @@ pub enum Error {
     WrongPassphrase(String),
     /// Another program is using the repository.
     #[error(
-        "the repository is locked by {0}; if that process has ended, run `isopod backup unlock`, or wait until its lock \
-         lapses after 30 minutes"
+        "the repository is locked by {0}; if that process has ended, run `isopod backup unlock`, or wait \
+         until its lock expires after 30 minutes"
     )]
     Locked(LockOwner),
     /// Others may have pruned the repository meanwhile.
@@ -45,7 +45,8 @@ pub enum Error {
     Damaged(String),
     /// The backups of these names lack data.
     #[error(
-        "the repository is damaged, and these backups cannot be restored: {}; put its lost files back, or remove them with \
+        "the repository is damaged, and these backups cannot be restored: {}; put the repository's lost \
+         files back, or remove these backups with \
          `isopod backup delete`",
         .0.join(" ")
     )]

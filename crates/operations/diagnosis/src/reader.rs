@@ -33,7 +33,7 @@ pub enum Error {
     #[error("{0}")]
     NotFound(String),
     /// The server does not know the path.
-    #[error("this API server does not offer that: it is not isopod, or an earlier release")]
+    #[error("this API server does not support the request: it is not isopod, or it runs an earlier release")]
     NotServed,
     /// The credentials are wrong, have expired or are revoked.
     #[error("the API server does not accept your credentials")]

@@ -35,7 +35,7 @@ pub struct RejoinArgs {
     /// Join token from `isopod token create`, with --node for an agent; @FILE reads it from a file
     #[arg(long, value_name = "TOKEN")]
     token: String,
-    /// Name of the node; its volumes stay tied to the old name [default: the name that it has]
+    /// Name of the node; after a rename, existing volumes stay tied to the old name [default: the current name]
     #[arg(long, value_name = "NAME")]
     node_name: Option<String>,
     /// Seconds to wait for the node to join and become Ready
@@ -75,7 +75,12 @@ pub fn run(args: RejoinArgs) -> LocalBoxFuture<'static, Result<Rejoined>> {
         } else {
             check_node_token(&request.target()?).await.with_context(|| unchanged(&request))?;
             request.write(data_dir)?;
-            step(begin, &format!("without the key of the Node {name}, the certificate takes up to a minute"));
+            step(
+                begin,
+                &format!(
+                    "the key of the Node {name} is not available, so getting a certificate takes up to a minute"
+                ),
+            );
         }
         let mut agent = None;
         if let Some(unit) = &unit {

@@ -14,7 +14,7 @@ const HEADING: &str = "Scheduled snapshots, as in k3s";
 /// The bucket of scheduled snapshots.
 #[derive(Args, Debug, Default, Clone, PartialEq, Eq)]
 pub(crate) struct K3sBucketFlags {
-    /// Store scheduled snapshots in S3; the cluster's keys in them are encrypted with --token, unless
+    /// Store scheduled snapshots in S3; the cluster's keys in the snapshots are encrypted with --token, unless
     /// --snapshot-passphrase-file or --snapshot-keys is set
     #[arg(long, switch = false, help_heading = HEADING)]
     pub(crate) etcd_s3: bool,

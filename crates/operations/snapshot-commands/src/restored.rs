@@ -98,7 +98,7 @@ pub fn adopt(data_dir: &Path, origin: &Origin, has_volumes: bool) -> Result<Vec<
     }
     if !origin.flags.is_empty() {
         lines.push(format!(
-            "{node} had these flags; pass those that this machine needs: {}",
+            "{node} had these flags; pass the flags that this machine needs: {}",
             origin.flags.join(" ")
         ));
     }

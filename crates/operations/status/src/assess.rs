@@ -125,7 +125,8 @@ pub(super) fn unavailability(report: &Report) -> Option<String> {
             certificates::NEW_TOKEN
         ),
         ProcessRole::Agent => format!(
-            "no server returns this node ({error}): check that {} is reachable, and run `isopod status` there",
+            "failed to get this Node from any server ({error}): check that {} is reachable, and run \
+             `isopod status` there",
             report.api.servers.join(" or ")
         ),
     })
@@ -154,7 +155,9 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
         }));
     let faulty = report.members.iter().filter(|member| member.disk_fault).map(|member| member.name.as_str());
     problems.extend(names(faulty.collect()).map(|names| {
-        format!("members of the store cannot write to their disk ({names}): run `isopod status` on them")
+        format!(
+            "members of the store cannot write to their disk ({names}): run `isopod status` on those servers"
+        )
     }));
     let lost = report
         .members
@@ -372,7 +375,7 @@ mod tests {
             })
         };
         assert!(found("Unauthorized").starts_with("this node's credentials do not work"));
-        assert!(found("timed out").starts_with("no server returns this node"));
+        assert!(found("timed out").starts_with("failed to get this Node from any server"));
     }
 
     #[test]

@@ -47,7 +47,10 @@ fn status(record: &Record, now: Timestamp) -> Option<BackupStatus> {
             let cause = if state.is_paused {
                 paused
             } else {
-                state.error.as_deref().unwrap_or("no server that has the repository has tried")
+                state
+                    .error
+                    .as_deref()
+                    .unwrap_or("no server with access to the repository has attempted a backup")
             };
             status.problems.push(format!("the backup to {repository} is overdue ({last}): {cause}"));
         } else if state.is_paused {
@@ -57,9 +60,14 @@ fn status(record: &Record, now: Timestamp) -> Option<BackupStatus> {
         }
     }
     for (repository, health) in record.current_repositories() {
-        status.problems.extend(crate::assess::names(health.damaged_backups.iter().map(String::as_str).collect()).map(|names| {
-            format!("backups in {repository} are damaged ({names}): run `isopod backup check` on that repository, and `isopod backup delete` those that it names")
-        }));
+        status.problems.extend(
+            crate::assess::names(health.damaged_backups.iter().map(String::as_str).collect()).map(|names| {
+                format!(
+                    "backups in {repository} are damaged ({names}): run `isopod backup check` on that \
+                     repository, and remove the backups that it lists with `isopod backup delete`"
+                )
+            }),
+        );
         let failed = health.check_error.iter().chain(&health.verify_error);
         status.problems.extend(failed.map(|error| format!("a check of the backups in {repository} failed ({error}): run `isopod backup check --read-data` on that repository")));
         status.warnings.extend(

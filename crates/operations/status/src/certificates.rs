@@ -46,7 +46,7 @@ fn remedy(role: ProcessRole, name: &str, symptom: Symptom) -> &'static str {
     let is_ca = name.ends_with("-ca") || name.ends_with("/ca");
     match role {
         ProcessRole::Server if is_ca => {
-            "restart the server, which renews isopod's own CAs, or replace imported ones with `isopod certificate \
+            "restart the server, which renews isopod's own CAs, or replace imported CAs with `isopod certificate \
              rotate-ca`"
         }
         ProcessRole::Server => "run `isopod certificate renew`",

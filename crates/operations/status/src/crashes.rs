@@ -28,7 +28,8 @@ pub(super) fn assess(
     let ago = age(seconds_ago(last).max(0));
     let what = if signal == KILLED {
         format!(
-            "was killed by {signal} (noticed {ago} ago, commit {commit}): unless you sent that, look for the OOM killer in `dmesg`"
+            "was killed by {signal} (noticed {ago} ago, commit {commit}): unless you sent that signal, \
+             look for the OOM killer in `dmesg`"
         )
     } else {
         format!(

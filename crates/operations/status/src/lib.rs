@@ -55,7 +55,7 @@ pub struct StatusArgs {
     /// Also list every node, member, certificate and health check
     #[arg(long, short)]
     verbose: bool,
-    /// Seconds after which to report what has not answered; raise it on a slow machine
+    /// Seconds to wait for answers before reporting a timeout; raise it on a slow machine
     #[arg(long, default_value_t = 2, value_name = "N", value_parser = clap::value_parser!(u16).range(2..))]
     timeout_seconds: u16,
 }

@@ -35,12 +35,16 @@ pub(super) fn has_unserved_files(report: &Report) -> bool {
 pub(super) fn assess(report: &Report, warnings: &mut Vec<String>) {
     if report.registry.is_some_and(|registry| registry.available_bytes == 0) && !has_unserved_files(report) {
         warnings.push(
-            "the registry has no room for pushes: run `isopod registry prune`, or free disk space".to_owned(),
+            "the registry has no disk space for pushes: run `isopod registry prune`, or free disk space"
+                .to_owned(),
         );
     }
     if let Some(RegistryServer::Other(name)) = &report.registry_server
         && report.nodes.iter().any(|node| node.name == *name && !node.ready)
     {
-        warnings.push(format!("the registry's server {name} is not ready: pushes fail, and pods start only from images that a node has"));
+        warnings.push(format!(
+            "the registry's server {name} is not ready: pushes fail, and pods start \
+                               only from images that are already on a node"
+        ));
     }
 }

@@ -107,7 +107,7 @@ pub(crate) struct Flags {
     /// CA bundle that verifies kubelet serving certificates, which are always verified [default: --client-ca-file]
     #[arg(long, value_name = "FILE", help_heading = "Kubelet connections")]
     kubelet_certificate_authority: Option<PathBuf>,
-    /// Serve a test: enable only upstream's default admission plugins, and also run the listed components: all,
+    /// Run for envtest: enable only upstream's default admission plugins, and also run the listed components: all,
     /// controllers, scheduler, nodes, nodes=N, or controllers by name
     #[arg(long, value_parser = Components::parse, value_name = "LIST", help_heading = "API server")]
     envtest: Option<Components>,

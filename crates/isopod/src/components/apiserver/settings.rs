@@ -48,7 +48,7 @@ pub(crate) struct Settings {
     /// [default: direct connections]
     #[arg(long, value_name = "FILE", help_heading = "Networking")]
     egress_selector_config_file: Option<PathBuf>,
-    /// Node port of the `kubernetes` Service, when that is created; with 0 it has the type ClusterIP
+    /// NodePort that the `kubernetes` Service is created with; 0 creates a ClusterIP Service
     #[arg(long, default_value_t = 0, value_name = "PORT", help_heading = "Networking")]
     kubernetes_service_node_port: u16,
     /// Accepted for compatibility; requests to extension API servers are always routed to Service endpoints

@@ -35,19 +35,21 @@ pub(crate) struct Settings {
     #[arg(long, default_value = "1m", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Node lifecycle")]
     node_startup_grace_period: std::time::Duration,
-    /// Failed nodes per second from which pods are evicted while their zone is healthy
+    /// Rate at which pods are evicted from failed nodes in a healthy zone, in nodes per second
     #[arg(long, default_value_t = 0.1, value_name = "RATE", help_heading = "Node lifecycle")]
     node_eviction_rate: f64,
-    /// Failed nodes per second from which pods are evicted while their zone is large and unhealthy
+    /// Rate at which pods are evicted from failed nodes in a large, unhealthy zone, in nodes per second
     #[arg(long, default_value_t = 0.01, value_name = "RATE", help_heading = "Node lifecycle")]
     secondary_node_eviction_rate: f64,
     /// Number of nodes above which a zone is large; nothing is evicted from a smaller zone that is unhealthy
     #[arg(long, default_value_t = 50, value_name = "N", help_heading = "Node lifecycle")]
     large_cluster_size_threshold: usize,
-    /// Fraction of nodes, and at least three, that must be not ready for a zone to be unhealthy
+    /// Fraction of a zone's nodes that must be not ready for the zone to count as unhealthy; at least three nodes must
+    /// be not ready
     #[arg(long, default_value_t = 0.55, value_name = "RATIO", help_heading = "Node lifecycle")]
     unhealthy_zone_threshold: f64,
-    /// How long a generated token Secret may be unused before it is invalidated, and then before it is deleted
+    /// How long a generated token Secret may be unused before it is invalidated; it is deleted after the same period
+    /// again
     #[arg(long, default_value = "8760h", value_parser = isopod_api::duration::parse)]
     #[arg(value_name = "DURATION", help_heading = "Service accounts")]
     legacy_service_account_token_clean_up_period: std::time::Duration,

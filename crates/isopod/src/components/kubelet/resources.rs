@@ -29,8 +29,8 @@ pub(crate) struct Resources {
     /// cgroup of the system daemons
     #[arg(long, value_name = "CGROUP", help_heading = "Reserved resources")]
     system_reserved_cgroup: Option<String>,
-    /// Share of the range from a container's memory request to its limit above which it is throttled, e.g. 0.9; needs
-    /// cgroup v2 and the feature gate MemoryQoS [default: none from Kubernetes 1.37 on, else 0.9]
+    /// Throttle a container whose memory usage exceeds request + FACTOR * (limit - request), e.g. 0.9; needs cgroup v2
+    /// and the feature gate MemoryQoS [default: none from Kubernetes 1.37 on, else 0.9]
     #[arg(long, value_name = "FACTOR", help_heading = "Reserved resources")]
     memory_throttling_factor: Option<f64>,
     /// Protection of requested memory from reclaim: None, or TieredReservation for memory.min in Guaranteed pods and

@@ -44,8 +44,8 @@ pub(crate) struct Tuning {
     /// Maximum number of images in the node status; -1 means no limit [default: 50]
     #[arg(long, allow_negative_numbers = true, value_name = "N", help_heading = "Node")]
     node_status_max_images: Option<i32>,
-    /// Duration of the node's Lease, which is renewed four times as often; upstream's nodeLeaseDurationSeconds
-    /// [default: 40]
+    /// Duration of the node's Lease; the kubelet renews the Lease after a quarter of this time; upstream's
+    /// nodeLeaseDurationSeconds [default: 40]
     #[arg(long, value_name = "SECONDS", help_heading = "Node")]
     node_lease_duration_seconds: Option<u16>,
     /// Run the HTTPS server, which logs, exec and metrics need [default: true, unless there is no API server]
@@ -56,7 +56,7 @@ pub(crate) struct Tuning {
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Serving and certificates")]
     enable_debugging_handlers: Option<bool>,
-    /// Create the Node; with false, wait until someone else has [default: true]
+    /// Create the Node object; if false, wait until another client creates it [default: true]
     #[arg(long, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     #[arg(value_name = "BOOL", help_heading = "Node")]
     register_node: Option<bool>,

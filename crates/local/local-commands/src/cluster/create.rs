@@ -24,7 +24,7 @@ pub(super) const DEFAULT_NAME: &str = "default";
 /// Flags of `isopod cluster create`.
 #[derive(Args, Debug)]
 pub(super) struct CreateArgs {
-    /// Name of the cluster [default: the name in a file of kind or k3d, else default]
+    /// Name of the cluster [default: the name in a kind or k3d config file, else "default"]
     name: Option<Name>,
     /// Kubeconfig to add the context to [default: $KUBECONFIG, else ~/.kube/config]
     #[arg(long, value_name = "FILE")]

@@ -139,7 +139,10 @@ pub(super) fn delete(args: &DeleteArgs, state: &StateDir, progress: &Progress) -
 pub(super) fn remove(cluster: &ClusterDir) -> Result<()> {
     let spec = cluster.read_spec().unwrap_or_default();
     cluster.delete()?;
-    warn("an image of its registry may stay", super::registry::forget_tags(cluster, &spec));
+    warn(
+        "an image from the cluster's registry may be left behind",
+        super::registry::forget_tags(cluster, &spec),
+    );
     Ok(())
 }
 

@@ -21,10 +21,10 @@ const MESSAGE_BYTES_MAX: u64 = 4096;
 /// Flags of `isopod cluster load`.
 #[derive(Args, Debug)]
 pub(super) struct LoadArgs {
-    /// Names or IDs of images that the engine has
+    /// Names or IDs of images in Docker or Podman
     #[arg(required = true, value_name = "IMAGE")]
     images: Vec<String>,
-    /// Engine to copy from [default: the first of docker and podman that has the image]
+    /// Engine to copy from [default: docker if it has the image, else podman]
     #[arg(long, value_name = "NAME")]
     engine: Option<Engine>,
 }
@@ -50,7 +50,10 @@ impl Image {
             return Ok(Self::Id(text.to_owned()));
         }
         let reference = Reference::parse(text).map_err(|error| anyhow::anyhow!("image {text:?}: {error}"))?;
-        ensure!(reference.digest.is_none(), "image {text:?}: engines export no digests, so name it by a tag");
+        ensure!(
+            reference.digest.is_none(),
+            "image {text:?}: Docker and Podman export no digests, so name the image by a tag"
+        );
         // Docker would export all tags of the repository.
         let has_tag = text.rsplit('/').next().is_some_and(|last| last.contains(':'));
         Ok(Self::Tagged(if has_tag { text.to_owned() } else { format!("{text}:latest") }))

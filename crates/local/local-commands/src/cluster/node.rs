@@ -79,9 +79,9 @@ pub(super) struct Target {
 pub(super) struct AddArgs {
     /// Name of the cluster
     cluster: Name,
-    /// Name of the node [default: the next of agent-N or server-N]
+    /// Name of the node [default: the next agent-N or server-N]
     node: Option<Name>,
-    /// Add a server instead of an agent; a cluster's only server is restarted for that
+    /// Add a server instead of an agent; if the cluster has only one server, that server is restarted
     #[arg(long)]
     server: bool,
     #[command(flatten)]

@@ -61,7 +61,7 @@ pub(super) fn require_size(node: &NodeSpec) -> Result<()> {
     if let Some((bytes, Memory { total_bytes, .. })) = memory_bytes.zip(Memory::of_machine()) {
         ensure!(
             bytes <= total_bytes,
-            "not enough memory for node {node}: it is to have {}, and this machine has {}",
+            "not enough memory for node {node}: the node's limit is {}, but this machine has {}",
             size(bytes),
             size(total_bytes)
         );
@@ -71,7 +71,7 @@ pub(super) fn require_size(node: &NodeSpec) -> Result<()> {
     if let Some((millis, cpus)) = cpu_millis.zip(cpus.ok()) {
         ensure!(
             millis as usize <= cpus * 1000,
-            "not enough CPUs for node {node}: it is to have {}, and this machine has {cpus}",
+            "not enough CPUs for node {node}: the node's limit is {}, but this machine has {cpus}",
             f64::from(millis) / 1000.0
         );
     }

@@ -44,7 +44,7 @@ const FORWARDED: [Signal; 4] = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP,
 /// Flags of `isopod cluster run`.
 #[derive(Args, Debug)]
 pub(super) struct RunArgs {
-    /// Name of the cluster, which the command gets in $ISOPOD_CLUSTER [default: a random one]
+    /// Name of the cluster, passed to the command in $ISOPOD_CLUSTER [default: a random one]
     #[arg(long)]
     name: Option<Name>,
     #[command(flatten)]

@@ -53,8 +53,8 @@ pub(super) struct NodeSettings {
 /// What a new cluster consists of.
 #[derive(Args, Debug, Clone)]
 pub(super) struct Settings {
-    /// YAML file that sets the flags of the sections Nodes and Cluster by name, or a file of kind or k3d, or - for standard
-    /// input; command-line flags take precedence
+    /// YAML file that sets the Nodes and Cluster flags by name, or a kind or k3d config file; - reads standard input;
+    /// command-line flags take precedence
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Number of servers, each of which is also a node; more than one make an HA cluster

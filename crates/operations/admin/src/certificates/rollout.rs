@@ -82,8 +82,8 @@ impl Rollout<'_> {
         });
         ensure!(
             endpoints.await? <= 1,
-            "the cluster has other API servers, which receive nothing through an external etcd: run the steps add, \
-             switch and remove, and copy the CAs to them after each"
+            "the cluster has other API servers, which cannot receive the CAs through an external etcd: run \
+             the steps add, switch and remove, and copy the CAs to those servers after each step"
         );
         Ok(())
     }
@@ -215,7 +215,7 @@ impl Rollout<'_> {
                 "nodes lag behind: {nodes}. Start them, delete the Nodes of lost machines, or pass --force"
             );
         }
-        eprintln!("warning: going on without these nodes: {nodes}");
+        eprintln!("warning: continuing without these nodes: {nodes}");
         self.abandoned.extend(lagging.into_iter().map(|node| node.name));
         Ok(())
     }

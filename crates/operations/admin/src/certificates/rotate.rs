@@ -26,18 +26,19 @@ const TIMEOUT: Duration = Duration::from_secs(2 * 60);
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// What to do about an agent that has missed a rotation.
-pub(super) const STRANDED_REMEDY: &str = "An agent that misses the rotation comes back with its data when it is started \
-                                          with --server and a new --token from `isopod token create --node`";
+pub(super) const STRANDED_REMEDY: &str = "If an agent misses the rotation, it keeps its data: start it with \
+    --server and a new --token from `isopod token create --node`";
 
 /// Flags of `isopod certificate rotate-ca`.
 #[derive(Args, Debug, Clone)]
 pub(super) struct RotateArgs {
     #[command(subcommand)]
     step: Option<Step>,
-    /// Remove the old CAs even if nodes lag behind; those need a new join token afterwards
+    /// Remove the old CAs even if some nodes have not caught up with the rotation; those nodes then need a new join
+    /// token
     #[arg(long, global = true)]
     force: bool,
-    /// How long to wait for nodes that lag behind, after each step [default: 2m]
+    /// How long to wait after each step for all nodes to catch up [default: 2m]
     #[arg(long, value_parser = duration::parse, value_name = "DURATION")]
     timeout: Option<Duration>,
 }

@@ -18,7 +18,10 @@ fn copy_missing(from: &Path, to: &Path, depth: usize) -> io::Result<usize> {
         isopod_pki::write_private(to, &fs::read(from)?).map_err(io::Error::other)?;
         copied = 1;
     } else if from.is_file() && fs::read(to).ok() != Some(fs::read(from)?) {
-        eprintln!("warning: {} differs from the backup's, and stays; the server will apply it", to.display());
+        eprintln!(
+            "warning: {} differs from the file in the backup and is kept; the server will apply the kept file",
+            to.display()
+        );
     } else if from.is_dir() && depth < DEPTH_MAX {
         isopod_pki::make_directory(to).map_err(io::Error::other)?;
         for entry in fs::read_dir(from)? {

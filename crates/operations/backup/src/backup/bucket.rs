@@ -46,7 +46,7 @@ impl Outage {
             };
             let since = *self.since.lock().get_or_insert_with(|| {
                 eprintln!(
-                    "warning: the bucket is unavailable, and is tried for 15 minutes: {}",
+                    "warning: the bucket is unavailable, retrying for 15 minutes: {}",
                     with_causes(&error)
                 );
                 Instant::now()

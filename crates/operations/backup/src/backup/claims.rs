@@ -114,7 +114,7 @@ fn target<'a>(
             || manifest.skipped.iter().any(|skipped| skipped.has_files && skipped.claim == volume.label()));
     ensure!(
         saved.is_some() || starts_empty,
-        "backup {} does not have its files: name an earlier one from `isopod backup list`",
+        "backup {} does not have its files: choose an earlier backup from `isopod backup list`",
         backup.name
     );
     Ok(Some(Target { volume, saved, has_directory }))
@@ -139,7 +139,7 @@ fn place(
         let (label, own) = (volume.label(), &volume.node);
         ensure!(
             flags.to.as_ref().is_none_or(|to| to == own),
-            "--to: {label} is on {own}; restore it there, and then move it"
+            "--to: {label} is on {own}; restore it on that node, and then move it with `isopod volume move`"
         );
         if let Some(pod) = pods.iter().find(|pod| volume.is_used_by(pod) && node_name(pod).is_some()) {
             bail!(

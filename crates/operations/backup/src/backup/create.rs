@@ -47,10 +47,11 @@ pub(super) struct Settings {
     /// Back up only the objects and volumes of this namespace
     #[arg(short, long, value_name = "NAME", value_parser = namespace_name)]
     pub(super) namespace: Option<String>,
-    /// Seconds that a pod may be frozen; the backup lacks the volumes of a pod that would need longer [default: 60]
+    /// Maximum seconds to freeze a pod; if a pod would need longer, its volumes are left out of the backup [default:
+    /// 60]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=86_400))]
     freeze_timeout_seconds: Option<u64>,
-    /// Name of the cluster in `isopod backup list`, from now on [default: the host of its first backup]
+    /// Cluster name that `isopod backup list` shows for this and later backups [default: the host of the first backup]
     #[arg(long, value_name = "NAME", value_parser = crate::subdomain_name)]
     cluster_name: Option<String>,
 }
@@ -150,7 +151,8 @@ fn open(location: &Location, record: &Record) -> Result<Repository> {
         location.waits_for_locks || record.schedules.values().any(|state| state.repository == place);
     ensure!(
         !record.schedules.values().any(|state| state.repository == place && state.is_paused),
-        "this cluster was restored, and its backups would count as the original's: if that is gone, run `isopod backup \
+        "this cluster was restored, and its backups would count as the original's: if the original cluster \
+         is gone, run `isopod backup \
          schedule --resume`; otherwise use another repository"
     );
     let earlier = record.runs.iter().find(|run| run.repository == place && run.error.is_none());
@@ -158,7 +160,9 @@ fn open(location: &Location, record: &Record) -> Result<Repository> {
     let repository = location.open(if is_scheduled { Access::Add } else { Access::Create }).map_err(
         |error| match error.downcast_ref() {
             Some(Error::Missing(_)) => {
-                anyhow::anyhow!("{error}: mount its disk, or start a new one by setting the schedule again")
+                anyhow::anyhow!(
+                    "{error}: mount its disk, or create a new repository by setting the schedule again"
+                )
             }
             _ => error,
         },
@@ -200,7 +204,7 @@ fn read_back(repository: &mut Repository, percent: u8, health: &mut RepositoryHe
 fn report_losses(repository: &Repository, health: &mut RepositoryHealth) -> Result<()> {
     if repository.losses() > 0 {
         eprintln!(
-            "warning: the repository has lost {} files; what this backup needs of them was uploaded again",
+            "warning: the repository has lost {} files; the data that this backup needs was uploaded again",
             repository.losses()
         );
         let damaged = repository.backups()?.into_iter().filter(Backup::is_damaged);

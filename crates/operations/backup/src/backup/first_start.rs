@@ -162,7 +162,7 @@ pub fn refuse_unfinished(data_dir: &Path) -> Result<()> {
     let path = data_dir.join(UNFINISHED);
     ensure!(
         !path.exists(),
-        "restoring a backup was interrupted: run the restore again, or give it up by removing {}",
+        "restoring a backup was interrupted: run the restore again, or abandon it by removing {}",
         path.display()
     );
     Ok(())

@@ -28,7 +28,8 @@ const PASSPHRASE_CHARACTERS_MIN: usize = 12;
 
 #[derive(Args, Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct RepositoryFlags {
-    /// Directory of a restic repository, or a bucket as s3:HOST/BUCKET[/FOLDER] [default: that of the schedule]
+    /// Directory of a restic repository, or a bucket as s3:HOST/BUCKET[/FOLDER] [default: the backup schedule's
+    /// repository]
     #[arg(long, requires = "passphrase_file", value_name = "DIR|s3:URL", help_heading = "Repository")]
     repository: Option<String>,
     /// File with the passphrase that encrypts the repository
@@ -134,7 +135,8 @@ impl Location {
         }
         if let Some(owner) = &repository.ignored_lock {
             eprintln!(
-                "warning: the repository is locked by {owner}; if that still prunes it, this command may fail, and can be repeated"
+                "warning: the repository is locked by {owner}; if that process is still pruning, this \
+                 command may fail, and you can run it again"
             );
         }
         Ok(repository)

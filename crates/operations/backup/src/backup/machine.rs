@@ -34,7 +34,8 @@ pub(super) fn restore(
 ) -> Result<()> {
     ensure!(
         !backup.damaged.contains(&TreePath::Cluster),
-        "the repository is damaged, and backup {} has lost data of the cluster: name a whole one from `isopod backup list`",
+        "the repository is damaged, and backup {} has lost data of the cluster: choose a complete backup \
+         from `isopod backup list`",
         backup.name
     );
     let (manifest, root) = (Manifest::read(repository, backup)?, data_dir.join(LOCAL_VOLUME_DIR));
@@ -159,8 +160,8 @@ fn explain(manifest: &Manifest, backup: &Backup, own: &str, others: &[&String], 
     if !others.is_empty() {
         let volumes = if flags.volumes_later { "" } else { ", and this server has their volumes" };
         println!(
-            "`isopod up` deletes the Nodes {}{volumes}; a machine that joins again gets a new Node. If they still have newer \
-             volumes, restore again with --overwrite --keep-nodes first",
+            "`isopod up` deletes the Nodes {}{volumes}; a machine that joins again gets a new Node. If \
+             those nodes still have newer volumes, restore again with --overwrite --keep-nodes first",
             list(others)
         );
     }

@@ -28,16 +28,16 @@ pub(super) struct CheckFlags {
 #[serde(rename_all = "camelCase", default)]
 #[command(next_help_heading = "Retention")]
 pub(super) struct RetentionFlags {
-    /// Keep the newest N whole backups
+    /// Keep the newest N complete backups
     #[arg(long, visible_alias = "keep-last", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) keep: Option<u32>,
     /// Keep the newest backup of each of the last N days that have one
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep_daily: Option<u32>,
-    /// The same for weeks
+    /// Keep the newest backup of each of the last N weeks that have one
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep_weekly: Option<u32>,
-    /// The same for months
+    /// Keep the newest backup of each of the last N months that have one
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep_monthly: Option<u32>,
 }

@@ -53,13 +53,13 @@ enum BackupCommand {
     /// List the backups in a repository
     #[command(alias = "ls")]
     List(show::ListFlags),
-    /// Show a backup, and what it has of each claim
+    /// Show a backup, and what it contains for each PersistentVolumeClaim
     Describe(show::DescribeFlags),
-    /// Check that a repository has all data of its backups
+    /// Check that a repository contains all the data that its backups need
     Check(maintain::CheckFlags),
-    /// Remove old backups and the data that only they need; the last whole backup always stays
+    /// Remove old backups and their unshared data; the newest complete backup is always kept
     Prune(maintain::PruneFlags),
-    /// Remove backups by name, and the data that only they need
+    /// Remove backups by name, with the data that no other backup needs
     #[command(alias = "rm")]
     Delete(maintain::DeleteFlags),
     /// Remove the repository's locks, except those of processes that run on this machine

@@ -52,7 +52,7 @@ impl Restore<'_> {
             namespace.with_context(|| format!("backup {} has no namespace {old}", backup.name))?;
         ensure!(
             manifest.unlisted.is_empty() || flags.allow_partial,
-            "backup {} lacks the objects of {}: name another, or pass --allow-partial",
+            "backup {} lacks the objects of {}: choose another backup, or pass --allow-partial",
             backup.name,
             list(&manifest.unlisted)
         );
@@ -257,8 +257,9 @@ impl Restore<'_> {
         }
         ensure!(
             existing.is_empty() || self.flags.skip_existing,
-            "namespace {} has the claims {}, which are never overwritten: restore with --as NAME, replace the files of a bound one with --claim NAME, \
-             delete one that is Pending, or pass --skip-existing",
+            "namespace {} has the claims {}, which are never overwritten: restore with --as NAME, replace \
+             the files of a bound claim with --claim NAME, delete a claim that is Pending, or pass \
+             --skip-existing",
             self.new,
             list(&existing)
         );
@@ -307,7 +308,7 @@ impl Restore<'_> {
             println!("{}: {} on {}", saved_volume.label(), size(saved.bytes()), node.name());
             return Ok(name);
         }
-        anyhow::bail!("it was restored too often to this namespace")
+        anyhow::bail!("the claim was restored to this namespace too many times")
     }
 }
 

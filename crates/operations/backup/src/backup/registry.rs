@@ -15,7 +15,7 @@ pub(super) fn save(api: &kube::Client, server: &str, data_dir: &Path, files: &Pa
         wait(NodeSettings::fetch(api.clone())).ok().and_then(|settings| settings.images.registry_server);
     if let Some(owner) = owner.filter(|owner| owner != server) {
         eprintln!(
-            "warning: the backup lacks the registry's images: run it on server {owner}, which has them"
+            "warning: the backup lacks the registry's images: run the backup on server {owner}, which has the images"
         );
     }
     let root = data_dir.join(DIRECTORY);

@@ -19,7 +19,7 @@ use crate::namespace_name;
 pub(super) struct Flags {
     #[command(flatten)]
     selection: Selection,
-    /// Restore a backup even if it lacks volumes or has lost their data; their pods then wait
+    /// Restore a backup even if some volumes are missing or damaged; pods that use those volumes then wait
     #[arg(long, conflicts_with_all = ["claim", "lost_volumes"])]
     pub(super) allow_partial: bool,
     /// Only check the restore, and show what it would do
@@ -28,33 +28,36 @@ pub(super) struct Flags {
     /// Move this server's store and volumes aside, if it has any
     #[arg(long, conflicts_with = "part", help_heading = "The whole cluster")]
     pub(super) overwrite: bool,
-    /// The other nodes still have their volumes: leave both as they are [default: remove those nodes, and restore their
-    /// volumes on this server]
+    /// Keep the other nodes and their volumes as they are; use this if those nodes still have their data [default:
+    /// remove the other nodes, and restore their volumes on this server]
     #[arg(long, conflicts_with = "part", help_heading = "The whole cluster")]
     pub(super) keep_nodes: bool,
-    /// Restore no volumes yet; once the new nodes have joined, --lost-volumes spreads the volumes over them
+    /// Restore no volumes yet; after the new nodes have joined, restore again with --lost-volumes to spread the volumes
+    /// over those nodes
     #[arg(long, conflicts_with = "part", help_heading = "The whole cluster")]
     pub(super) volumes_later: bool,
     /// Restore only this namespace, into the running cluster
     #[arg(short, long, value_name = "NAME", value_parser = namespace_name, help_heading = "One namespace")]
     pub(super) namespace: Option<String>,
-    /// Give the namespace another name
+    /// Restore the namespace under this name
     #[arg(long = "as", requires = "namespace", value_name = "NAME", value_parser = namespace_name)]
     #[arg(conflicts_with_all = ["claim", "lost_volumes"], help_heading = "One namespace")]
     new_name: Option<String>,
-    /// Let the copy write to the hostPath and NFS volumes of the original [default: it gets an emptyDir for each]
+    /// With --as, let the restored namespace write to the hostPath and NFS volumes of the original namespace [default:
+    /// replace each with an emptyDir]
     #[arg(long, requires = "new_name", help_heading = "One namespace")]
     pub(super) share_host_paths: bool,
-    /// Leave the claims that exist as they are, and restore the others [default: refuse]
+    /// Leave existing PersistentVolumeClaims unchanged, and restore the others [default: refuse]
     #[arg(long, requires = "namespace", conflicts_with_all = ["claim", "lost_volumes"], help_heading = "One namespace")]
     pub(super) skip_existing: bool,
-    /// Replace the files of this claim, given as NAME or NAMESPACE/NAME, which no pod may be using; may be repeated
+    /// Replace the files of this PVC, given as NAME or NAMESPACE/NAME; no pod may be using the PVC; may be repeated
     #[arg(long, value_name = "CLAIM", help_heading = "Only volumes")]
     claim: Vec<String>,
-    /// Restore the files of all claims whose node or directory is gone
+    /// Restore the files of all PersistentVolumeClaims whose node or directory is gone
     #[arg(long, conflicts_with = "claim", help_heading = "Only volumes")]
     lost_volumes: bool,
-    /// Node for the volumes of a namespace, or for lost ones [default: their old node, or another that suits their pods]
+    /// Node to restore the volumes on, with --namespace or --lost-volumes [default: their old node, or another that
+    /// suits their pods]
     #[arg(long, requires = "part", value_name = "NODE", help_heading = "Only volumes")]
     pub(super) to: Option<String>,
     #[command(flatten)]
@@ -125,7 +128,7 @@ impl Flags {
         let missing: Vec<String> = missing.map(|entry| entry.label()).collect();
         ensure!(
             missing.is_empty() || self.allow_partial,
-            "{cause}backup {} lacks {}: name a whole one from `isopod backup list`, or pass --allow-partial",
+            "{cause}backup {} lacks {}: choose a complete backup from `isopod backup list`, or pass --allow-partial",
             backup.name,
             list(&missing)
         );

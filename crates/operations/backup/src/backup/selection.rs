@@ -15,7 +15,7 @@ const ID_CHARACTERS: usize = 8;
 pub(super) struct Selection {
     /// Backup name, as shown by `isopod backup list`, or "latest"
     backup: String,
-    /// The cluster whose backup it is, if the repository has several
+    /// Cluster to select, if the repository has backups of several clusters
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 }
@@ -67,6 +67,6 @@ impl Selection {
             "the repository has backups of several clusters ({}): name one with --cluster",
             list(&Vec::from_iter(clusters))
         );
-        candidates.pop().context("the repository has no backup of it: see `isopod backup list`")
+        candidates.pop().context("the repository has no matching backup: see `isopod backup list`")
     }
 }

@@ -32,20 +32,20 @@ pub struct RegistryArgs {
 
 #[derive(Subcommand, Debug, Clone)]
 enum RegistryCommand {
-    /// List the images and artifacts with their size, their age and whether the cluster names them
+    /// List the images and artifacts with their size, their age and whether the cluster references them
     #[command(alias = "ls")]
     List {
         /// Output format
         #[arg(long, short, value_enum, default_value = "table", value_name = "FORMAT")]
         output: Output,
     },
-    /// Remove the images that no object of the cluster names, and free their space
+    /// Remove the images that no object in the cluster references, and free their space
     Prune(PruneFlags),
 }
 
 #[derive(Args, Debug, Clone)]
 struct PruneFlags {
-    /// Keep what was pushed within this time
+    /// Keep images that were pushed within this time
     #[arg(long, default_value = "24h", value_parser = isopod_api::duration::parse, value_name = "DURATION")]
     keep_within: Duration,
     /// Keep this many of the newest tagged images of each repository
@@ -67,7 +67,7 @@ pub fn run(args: RegistryArgs) -> LocalBoxFuture<'static, Result<()>> {
         );
         let registry = Registry::open(&root, Arc::new(SystemClock)).context("failed to open the registry")?;
         let used = references::of_cluster(&Cluster::connect(&args.data_dir)?.api);
-        let used = used.context("failed to find out which images the cluster names")?;
+        let used = used.context("failed to find out which images the cluster references")?;
         match args.command {
             RegistryCommand::List { output } => {
                 let entries = registry.entries(&used).context("failed to read the registry")?;
@@ -82,7 +82,8 @@ pub fn run(args: RegistryArgs) -> LocalBoxFuture<'static, Result<()>> {
                 let pruned = pruned.context("failed to prune the registry")?;
                 if pruned.entries.is_empty() {
                     println!(
-                        "nothing to remove: all is in use, an artifact, or kept by --keep-within or --keep-last"
+                        "nothing to remove: every image is in use, is an artifact, or is kept by \
+                         --keep-within or --keep-last"
                     );
                     return Ok(());
                 }

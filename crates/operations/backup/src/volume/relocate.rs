@@ -34,7 +34,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 #[derive(Args, Debug, Clone)]
 #[command(group = ArgGroup::new("subject").required(true).args(["claim", "from"]))]
 pub(super) struct Flags {
-    /// The claim, as NAME or NAMESPACE/NAME; the other volumes of its pods move with it
+    /// PersistentVolumeClaim to move, as NAME or NAMESPACE/NAME; the other volumes of its pods move too
     #[arg(requires = "to")]
     claim: Option<String>,
     /// Namespace of the claim [default: default]; with --from, move only the volumes of this namespace
@@ -43,7 +43,7 @@ pub(super) struct Flags {
     /// Move all volumes off this node
     #[arg(long, value_name = "NODE")]
     from: Option<String>,
-    /// The new node [default with --from: the one with the fewest volumes that suits the pods]
+    /// Destination node [default with --from: of the nodes that can run the pods, the one with the fewest volumes]
     #[arg(long, value_name = "NODE")]
     to: Option<String>,
     /// Also move the volumes of pods that have no controller; this command then creates those pods again
@@ -204,7 +204,7 @@ fn relocate(cluster: &Cluster, group: &[&Volume], label: &str, flags: &Flags) ->
         }
         Some((_, Move { from, to, .. })) => {
             bail!(
-                "its move from {from} to {to} is not over; if one of those nodes is gone for good, delete its Node"
+                "its move from {from} to {to} has not finished; if one of those nodes is gone for good, delete its Node"
             )
         }
         None => {
@@ -272,7 +272,7 @@ fn follow(
                 answered = Instant::now();
             }
             Err(error) if answered.elapsed() > OUTAGE_MAX => {
-                return Err(error.context("failed to follow the move, which goes on"));
+                return Err(error.context("failed to watch the move, which continues in the background"));
             }
             Err(_) => {}
         }

@@ -43,7 +43,7 @@ pub(super) fn findings(machine: &Machine, is_server: bool) -> Vec<Finding> {
     limits.extend(getrlimit(Resource::RLIMIT_NOFILE).ok().map(|(_, hard)| Limit {
         name: "the hard limit on open files".to_owned(),
         pods: hard / FILES_PER_POD,
-        remedy: "raise it, unless isopod has CAP_SYS_RESOURCE and does so itself".to_owned(),
+        remedy: "raise the limit; with CAP_SYS_RESOURCE, isopod raises it itself".to_owned(),
     }));
     let memory = isopod_kubelet::memory_capacity().and_then(low_memory);
     warnings(limits, wanted).into_iter().chain(memory).collect()
@@ -66,7 +66,7 @@ fn of_network(mask_size: Option<u8>, wanted: u64) -> Vec<Limit> {
         pods: pods_in(size),
         remedy: format!("set --node-cidr-mask-size={enough} before the node first starts"),
     });
-    let remedy = "more pods need a CNI plugin without one".to_owned();
+    let remedy = "for more pods, use a CNI plugin without a bridge".to_owned();
     cidr.into_iter().chain([Limit { name: "a bridge".to_owned(), pods: BRIDGE_PORTS, remedy }]).collect()
 }
 
@@ -104,7 +104,9 @@ mod tests {
         );
         assert_eq!(
             messages(None, 1024),
-            ["--max-pods=1024: a bridge has room for 1023 pods; more pods need a CNI plugin without one"]
+            [
+                "--max-pods=1024: a bridge has room for 1023 pods; for more pods, use a CNI plugin without a bridge"
+            ]
         );
     }
 }

@@ -61,8 +61,8 @@ fn port(machine: &Machine, number: u16, flag: &str) -> Finding {
         Ok(_) => None,
         Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => {
             let problem = format!("{} is not an address of this machine", address.ip());
-            let hint =
-                "pass one that `ip address` lists to --bind-address, and a public address to --tls-san";
+            let hint = "set --bind-address to an address that `ip address` lists, and pass a public \
+                        address to --tls-san";
             return Finding::new(format!("port {number}"), Some(problem), hint);
         }
         Err(_) if Process::of(&machine.server.data_dir).is_some() => None,

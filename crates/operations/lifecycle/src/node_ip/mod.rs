@@ -191,8 +191,8 @@ async fn report_loss(ips: Vec<IpAddr>, mut changes: watch::Receiver<()>) {
         if is_lost && !was_lost {
             error!(
                 node_ips = list(&ips),
-                "this machine has lost its node IP, which --node-ip or --bind-address fixes: restore the address, or \
-                 restart with another"
+                "this machine has lost its node IP, which is set by --node-ip or --bind-address: restore \
+                 the address, or restart with another address"
             );
         }
         was_lost = is_lost;

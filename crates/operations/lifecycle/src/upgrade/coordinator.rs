@@ -79,7 +79,7 @@ impl Coordinator {
         nodes.extend(servers.map(|name| (name, Rank::Server)));
         nodes.insert(local.name.clone(), Rank::LocalServer);
         for name in skip {
-            ensure!(*name != local.name, "--skip: {name} is this server; run the command on another one");
+            ensure!(*name != local.name, "--skip: {name} is this server; run the command on another server");
             nodes.remove(name).with_context(|| format!("--skip: the cluster has no node {name}"))?;
         }
         Ok(Self { local, limits, nodes, client })

@@ -57,7 +57,7 @@ pub struct UpgradeArgs {
     #[arg(long, value_parser = Release::parse_served, value_name = "VERSION")]
     #[arg(conflicts_with_all = ["binaries", "sha256", "local", "min_ready"])]
     kubernetes_version: Option<Release>,
-    /// Raise the version even if clients have recently used APIs that it removes
+    /// Raise the version even if clients recently used APIs that the new version removes
     #[arg(long, requires = "kubernetes_version", conflicts_with = "binaries")]
     ignore_requests: bool,
     /// Refuse a binary unless it has one of these SHA-256 digests

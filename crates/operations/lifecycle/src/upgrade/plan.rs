@@ -42,7 +42,8 @@ pub(super) fn plan(
     for rank in [Rank::LocalServer, Rank::Server, Rank::Agent] {
         for node in nodes.iter().filter(|(_, own)| **own == rank).map(|(node, _)| node.clone()) {
             let Some(report) = reports.get(&node) else {
-                plan.manual.push((node, "does not respond to upgrade orders, as earlier releases do not"));
+                plan.manual
+                    .push((node, "does not respond to upgrade orders, and may run an earlier release"));
                 plan.is_partial = true;
                 server_is_left |= rank != Rank::Agent;
                 continue;

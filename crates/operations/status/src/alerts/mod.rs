@@ -34,8 +34,8 @@ pub const THREAD: &str = "alerts";
 /// Where a server or agent sends alerts.
 #[derive(Args, Debug, Clone)]
 pub struct AlertFlags {
-    /// Post to this URL, in Alertmanager's format, when a problem of `isopod status` begins or ends; @FILE reads the
-    /// URL from a file
+    /// Post to this URL, in Alertmanager's format, when a problem that `isopod status` reports appears or is resolved;
+    /// @FILE reads the URL from a file
     // Not parsed by clap, whose errors quote the value.
     #[arg(long, value_name = "URL")]
     alert_webhook: Option<String>,

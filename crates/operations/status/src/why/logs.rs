@@ -25,26 +25,26 @@ const READ_TIME_MAX: Duration = Duration::from_secs(60);
 /// Flags of `isopod logs`.
 #[derive(Args, Debug, Clone)]
 pub struct LogsArgs {
-    /// A workload, a Service or a pod's name; a workload or a pod may have been deleted
+    /// Workload, Service or pod name; deleted workloads and pods are found too
     #[arg(value_name = "KIND/NAME", num_args = 1..=2, required = true)]
     target: Vec<String>,
-    /// Namespace [default: that of the kubeconfig's context]
+    /// Namespace [default: the namespace of the kubeconfig context]
     #[arg(long, short, value_name = "NAME")]
     namespace: Option<String>,
     /// Print only this container's logs [default: all containers]
     #[arg(long, short, value_name = "NAME")]
     container: Option<String>,
-    /// Print only the last lines of each log; -1 prints all
+    /// Print only the last N lines of each log; -1 prints all
     #[arg(long, value_name = "N", default_value_t = -1, allow_negative_numbers = true)]
     #[arg(value_parser = clap::value_parser!(i64).range(-1..))]
     tail: i64,
-    /// Print each container's run before its last restart
+    /// Print the logs of each container's previous run, before its last restart
     #[arg(long, short)]
     previous: bool,
-    /// Begin each line with its time
+    /// Prefix each line with its timestamp
     #[arg(long)]
     timestamps: bool,
-    /// Print only the logs of pods that are gone
+    /// Print only the logs of deleted pods
     #[arg(long)]
     deleted: bool,
     #[command(flatten)]

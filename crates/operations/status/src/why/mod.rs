@@ -32,13 +32,14 @@ const EXIT_STATUS: &str = "The exit status is 1 if a problem was found, and 2 if
 #[derive(Args, Debug, Clone)]
 #[command(after_help = EXIT_STATUS)]
 pub struct WhyArgs {
-    /// A URL, KIND/NAME, or with --from HOST:PORT [default: all that is broken in the namespace]
+    /// What to diagnose: a URL, KIND/NAME, or HOST:PORT if --from is set [default: everything that is broken in the
+    /// namespace]
     #[arg(value_name = "TARGET", num_args = 0..=2)]
     target: Vec<String>,
     /// Check a connection from this pod, or from a pod of KIND/NAME, to the target
     #[arg(long, value_name = "POD", requires = "target")]
     from: Option<String>,
-    /// Namespace [default: that of the kubeconfig's context]
+    /// Namespace [default: the namespace of the kubeconfig context]
     #[arg(long, short, value_name = "NAME")]
     namespace: Option<String>,
     /// List what is broken in all namespaces
@@ -86,7 +87,8 @@ async fn answer(args: &WhyArgs) -> Result<i32> {
     output::finish()?;
     if is_unchecked {
         bail!(
-            "nothing could be checked: if you lack rights here, pass -n with a namespace in which you have them"
+            "nothing could be checked: if you lack permissions in this namespace, pass -n with a namespace \
+             that you can access"
         );
     }
     Ok(diagnosis.problems().next().map_or(0, |_| EXIT_PROBLEM))

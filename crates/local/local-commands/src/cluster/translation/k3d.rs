@@ -182,7 +182,10 @@ pub(super) fn translate(to: &mut Translator<'_>) -> Result<()> {
     }
     match filled(file.registries.config) {
         Some(text) if text.contains('\n') => {
-            to.refuse("registries.config", "is not supported inline: move it to a file, and name that here");
+            to.refuse(
+                "registries.config",
+                "is not supported inline: move it to a file, and give the file's path here",
+            );
         }
         Some(path) => {
             to.mount("registries.config", &format!("{path}:{REGISTRIES_FILE}:ro"));
@@ -371,7 +374,10 @@ fn port(to: &mut Translator<'_>, field: &str, item: &Port, counts: Counts) -> Re
     }
     let is_balanced = item.node_filters.iter().any(|filter| filter.starts_with("loadbalancer"));
     if !is_balanced && !is_every_node(&select(&item.node_filters, counts)?, counts) {
-        to.warn(field, "leads to the first node that accepts the connection, which may be another");
+        to.warn(
+            field,
+            "leads to the first node that accepts the connection, which may not be the selected node",
+        );
     }
     Ok(())
 }

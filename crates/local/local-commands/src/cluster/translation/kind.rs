@@ -218,7 +218,10 @@ fn ports(to: &mut Translator<'_>, nodes: &[Node]) {
                     "is not supported: another node has this port, and a published port cannot select one",
                 );
             } else if nodes.len() > 1 {
-                to.warn(&at, "leads to the first node that accepts the connection, which may be another");
+                to.warn(
+                    &at,
+                    "leads to the first node that accepts the connection, which may not be the selected node",
+                );
             }
             seen.push((node_index, port));
         }

@@ -132,7 +132,7 @@ pub(super) fn read(
                 path.display()
             ),
         };
-    ensure!(!command_line.0.contains_key("from"), "--from cannot be used with a file of kind or k3d");
+    ensure!(!command_line.0.contains_key("from"), "--from cannot be used with a kind or k3d config file");
     let flags = FileSettings { values: FlagValues::default(), locations: SettingLocations::default() };
     let mut translator = Translator { path, document, command_line, flags, result, errors: Vec::new() };
     translate(&mut translator).with_context(invalid)?;
@@ -260,7 +260,10 @@ impl Translator<'_> {
             .map(|other| *other == mount)
         {
             Some(true) => {}
-            Some(false) => self.refuse(field, "all nodes have the same mounts, and this path has another"),
+            Some(false) => self.refuse(
+                field,
+                "all nodes have the same mounts, and this path is already mounted differently",
+            ),
             None => self.result.mounts.push(mount),
         }
     }

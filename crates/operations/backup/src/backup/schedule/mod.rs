@@ -41,16 +41,18 @@ pub(super) struct Flags {
     /// retention flag, a new schedule keeps 7 backups
     #[arg(long, value_name = "SCHEDULE")]
     every: Option<String>,
-    /// Name of a further schedule, such as one for a second repository [default: "default"; with --off and --resume, all]
+    /// Name of the schedule, to keep several, e.g. one for a second repository [default: "default"; with --off or
+    /// --resume, all schedules]
     #[arg(long, value_name = "NAME", value_parser = crate::subdomain_name)]
     name: Option<String>,
-    /// Share of the repository that each backup reads back, and at least 256 MiB; 0 for none [default: 5]
+    /// Percentage of the repository that each backup reads back and verifies, at least 256 MiB; 0 disables verification
+    /// [default: 5]
     #[arg(long, requires = "every", value_name = "N", value_parser = clap::value_parser!(u8).range(..=100))]
     verify_percent: Option<u8>,
     /// Disable scheduled backups
     #[arg(long, conflicts_with = "every")]
     off: bool,
-    /// Continue after a restore has paused the schedule
+    /// Resume a schedule that a restore has paused
     #[arg(long, conflicts_with_all = ["every", "off"])]
     resume: bool,
     #[command(flatten)]
