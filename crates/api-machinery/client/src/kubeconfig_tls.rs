@@ -30,7 +30,9 @@ enum Error {
     Encoding(&'static str),
     #[error(transparent)]
     Invalid(#[from] isopod_pki::Error),
-    #[error("the server is another one, or a CA or certificate was added or removed, which needs a restart")]
+    #[error(
+        "the server URL changed, or a CA or certificate was added or removed: restart to apply the change"
+    )]
     OtherSettings,
 }
 

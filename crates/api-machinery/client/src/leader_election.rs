@@ -126,7 +126,7 @@ pub enum TimingError {
     #[error("leaseDuration must be greater than renewDeadline")]
     LeaseDuration,
     /// There is no time to retry a renewal.
-    #[error("renewDeadline must be greater than retryPeriod, and retryPeriod than zero")]
+    #[error("renewDeadline must be greater than retryPeriod, and retryPeriod must be greater than zero")]
     RenewDeadline,
 }
 

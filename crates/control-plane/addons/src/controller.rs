@@ -78,7 +78,7 @@ struct Controller {
 impl Controller {
     fn new(config: Config, client: kube::Client) -> Self {
         let saved = Inventory::read(&config.data_dir).unwrap_or_else(|error| {
-            warn!(%error, "failed to read the add-on inventory: objects of files that are gone are not pruned");
+            warn!(%error, "failed to read the add-on inventory: objects from deleted add-on files are not pruned");
             Inventory::default()
         });
         // An empty directory prunes everything, so a lost one is not replaced.

@@ -79,7 +79,11 @@ impl Stores {
             if one.has_effect() {
                 routes.push(Route { group, resource, feed: Arc::clone(&feeds[at]) });
             } else {
-                tracing::warn!(group, resource, "etcd override has no effect: no movable built-in resource");
+                tracing::warn!(
+                    group,
+                    resource,
+                    "etcd override has no effect: it names no built-in resource that can be stored separately"
+                );
             }
         }
         Stores { feeds, routes }

@@ -78,7 +78,7 @@ pub enum NotApproved {
     #[error("{0} is an address of node {1:?} too")]
     SharedAddress(IpAddr, String),
     /// A SAN belongs to an API server.
-    #[error("an API server answers at {0}")]
+    #[error("{0} is a name or address of an API server")]
     Reserved(String),
 }
 
@@ -181,7 +181,7 @@ mod tests {
             (own, &[], &["192.0.2.1"], "approved"),
             (own, &["a"], &["192.0.2.2"], "192.0.2.2 is not an address of the node"),
             (own, &["a"], &["192.0.2.3"], "192.0.2.3 is an address of node \"b\" too"),
-            (own, &["a"], &["192.0.2.9"], "an API server answers at 192.0.2.9"),
+            (own, &["a"], &["192.0.2.9"], "192.0.2.9 is a name or address of an API server"),
             (
                 own,
                 &["a"],

@@ -98,7 +98,7 @@ pub fn reconcile(namespace: &Namespace, view: &View) -> Plan {
     let failed = Event::warning(
         reference(namespace),
         "FailedToUpdateEndpointSlices",
-        "Error telling nodes of the namespace's pods, which network policies need: ",
+        "Error publishing the namespace's pod addresses, which nodes need for network policies: ",
     );
     plan.steps.extend(writes.into_steps(&failed));
     plan

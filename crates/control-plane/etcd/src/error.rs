@@ -53,7 +53,7 @@ pub enum OpenError {
     Differs(Divergence),
     /// A file was written by a newer version.
     #[error(
-        "{file} has format version {found}, this program reads versions up to {supported}; use a newer one"
+        "{file} has format version {found}, this program reads versions up to {supported}; use a newer isopod"
     )]
     Newer {
         /// The file.

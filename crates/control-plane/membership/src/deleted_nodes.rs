@@ -101,7 +101,7 @@ impl Remover {
             return deleted;
         }
         warn!(
-            "kept the etcd members of the Nodes that were deleted before this restart, since other Nodes are gone too"
+            "not removing the etcd members of Nodes that were deleted before this restart, because other Nodes are missing too"
         );
         Record::save(&self.data_dir, &DeletedNodes::new(), SystemClock.now());
         DeletedNodes::new()

@@ -38,7 +38,8 @@ impl Record {
         let record = record.filter(|record| now.duration_since(record.at).abs() <= AGE_MAX);
         if record.is_none() {
             warn!(
-                "ignoring the old or damaged {FILE}: `isopod member remove` removes a server that has no Node"
+                "ignoring {FILE}, which is outdated or damaged; if a server's Node was deleted, \
+                 remove the server with `isopod member remove`"
             );
             Self::save(data_dir, &DeletedNodes::new(), now);
         }

@@ -214,7 +214,7 @@ pub(crate) fn check_removal(members: &[MemberState], target: &MemberState) -> Re
     }
     let down: Vec<String> = rest.iter().filter(|m| !m.is_healthy()).map(MemberState::label).collect();
     Err(refused(format!(
-        "the cluster would lose quorum without {}: first start or remove what is down ({})",
+        "the cluster would lose quorum without {}: first start or remove the members that are down ({})",
         target.label(),
         down.join(", ")
     )))
@@ -251,7 +251,10 @@ pub(crate) mod tests {
             ("lu", None),
             ("uuud", None),
             ("uuuud", None),
-            ("uud", Some("would lose quorum without n1: first start or remove what is down (n3)")),
+            (
+                "uud",
+                Some("would lose quorum without n1: first start or remove the members that are down (n3)"),
+            ),
             ("uudl", Some("(n3)")),
             ("uuudd", Some("(n4, n5)")),
             ("du", Some("has no quorum")),

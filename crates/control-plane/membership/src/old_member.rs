@@ -63,7 +63,7 @@ impl TargetCluster {
             let pki = isopod_pki::ensure(&config, SystemClock.now())?;
             let tls = client_tls(&pki);
             let group = Group::new(&crate::rejoin::hosts(join, &pki, &[], &tls).await?, &tls);
-            let failed = "failed to list the cluster's etcd members, which takes quorum";
+            let failed = "failed to list the cluster's etcd members, which requires quorum";
             let listed = tokio::time::timeout(LIST_TIME_MAX, group.list(true)).await;
             let listed = listed.context(failed)?.context(failed)?.members;
             let members = members::survey(&listed, &tls, BUSY_STATUS_TIME_MAX).await;

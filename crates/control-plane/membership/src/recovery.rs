@@ -78,7 +78,7 @@ impl Recovery {
                             Err(error) => {
                                 warn!(
                                     error,
-                                    "this node's credentials do not work, and --token did not get new ones"
+                                    "this node's credentials do not work, and renewing them with --token failed"
                                 );
                                 logged = error;
                             }
@@ -131,7 +131,7 @@ impl Recovery {
         let (token, object) = response.await.context(format!("failed to ask {server}"))?;
         if !known.settings.is_same_cluster(&object)? {
             return Err(refused(format!(
-                "{server} is a server of a different cluster, which only `isopod rejoin` moves this node to"
+                "{server} is a server of a different cluster; to move this node to that cluster, run `isopod rejoin`"
             )));
         }
         Ok((token, NodeSettings::read(&object)?))

@@ -108,7 +108,10 @@ pub fn begin_default_schedule(data_dir: &Path) -> Result<(), Error> {
 fn default_since(data_dir: &Path) -> Option<Timestamp> {
     let path = data_dir.join(DEFAULT);
     read(&path).map(Option::flatten).unwrap_or_else(|error| {
-        warn!(error = error.report(), "beginning the default snapshot schedule again");
+        warn!(
+            error = error.report(),
+            "failed to read the start time of the default snapshot schedule, restarting the schedule"
+        );
         let now = Some(SystemClock.now());
         // Otherwise it begins again at the next start too.
         let _ = write(&path, &now);

@@ -155,10 +155,12 @@ fn ports(service: &Service) -> String {
 fn port_in_use(socket: Socket, taken: &BTreeMap<Socket, PortHolder>) -> Option<Finding> {
     let cause: &str = match taken.get(&socket)? {
         PortHolder::Process(node) => &format!(
-            "another process on node {node} listens on it and gets the requests; find it with `ss -lnptu` and stop it"
+            "another process on node {node} listens on the port and gets the requests; find the \
+             process with `ss -lnptu` and stop it"
         ),
         PortHolder::Service => {
-            "a Service of type LoadBalancer has it; find it with `kubectl get services -A` and change its port or type"
+            "a Service of type LoadBalancer uses the port; find the Service with `kubectl get \
+             services -A` and change its port or type"
         }
     };
     Some(("PortInUse", format!("Port {}/{} is not served: {cause}", socket.port.number, socket.transport)))

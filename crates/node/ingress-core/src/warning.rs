@@ -161,7 +161,7 @@ impl Problem {
             Self::CertificateMissing(secret) => (
                 CERTIFICATE_MISSING,
                 format!(
-                    "Secret {secret} with a certificate and its key is missing; clients get a self-signed certificate"
+                    "Secret {secret} is missing, or lacks a certificate and key; clients get a self-signed certificate"
                 ),
             ),
             Self::CertificateUnusable(secret) => (

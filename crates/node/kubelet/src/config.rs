@@ -382,7 +382,7 @@ impl Config {
         }
         if self.image_gc.low_percent > self.image_gc.high_percent || self.image_gc.high_percent > 100 {
             return bad(
-                "imageGCLowThresholdPercent must not exceed imageGCHighThresholdPercent, nor that 100",
+                "imageGCLowThresholdPercent must not exceed imageGCHighThresholdPercent, which must not exceed 100",
             );
         }
         if !self.image_gc.maximum_age.is_zero() && self.image_gc.maximum_age <= self.image_gc.minimum_age {

@@ -48,8 +48,8 @@ pub(crate) fn avoid_other_kubelet(config: &mut Config) -> Result<(), SharedRootE
     // It deletes the logs of pods that it does not know, every minute.
     if host.pod_logs == HostPaths::default().pod_logs && !replaces.exists() {
         tracing::warn!(
-            "keeping pod logs in the data directory, since another kubelet would delete them from {}; if that is \
-             gone, remove {} and restart this one",
+            "keeping pod logs in the data directory, because another kubelet would delete them from \
+             {}; if the other kubelet is gone, remove {} and restart this kubelet",
             host.pod_logs.display(),
             file.display()
         );

@@ -36,7 +36,9 @@ pub struct SharedRootError {
 /// Why the symlinks were not created.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
-    #[error("{0} belongs to another kubelet; if that is gone, remove it and restart this one")]
+    #[error(
+        "{0} belongs to another kubelet; if the other kubelet is gone, remove that path and restart this kubelet"
+    )]
     InUse(PathBuf),
     #[error(transparent)]
     Fs(#[from] FsError),

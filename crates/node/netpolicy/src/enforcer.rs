@@ -52,7 +52,7 @@ impl Enforcer {
                 for key in isolated.difference(reported) {
                     if let Some(pod) = pods.and_then(|pods| pods.find(&key.0, &key.1)) {
                         let message = format!(
-                            "this node cannot use nftables, so the network policies that select the pod do not hold: {why}"
+                            "this node cannot use nftables, so the network policies that select the pod are not enforced: {why}"
                         );
                         recorder.event(
                             object_reference(&*pod),

@@ -25,8 +25,8 @@ pub enum NotEnforced {
     Rejected(String),
     /// The node has no nftables.
     #[error(
-        "a NetworkPolicy selects the pod, but this node cannot use nftables ({0}); with --disable-network-policy it \
-         runs pods without their policies"
+        "a NetworkPolicy selects the pod, but this node cannot use nftables ({0}); to run pods \
+         without their policies, start the node with --disable-network-policy"
     )]
     NoNftables(String),
 }

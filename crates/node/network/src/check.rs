@@ -65,9 +65,9 @@ pub fn check() -> BoxFuture<'static, Vec<Probe>> {
             optional: true,
             ..Probe::new(
                 "nftables",
-                "without it isopod forwards Services and host ports itself, and what pods send to other machines keeps the \
-                 pods' addresses; load the kernel modules: \
-                 modprobe nf_tables nft_chain_nat nft_masq nft_numgen nft_fib_ipv4 nft_reject_ipv4",
+                "without nftables, isopod forwards Services and host ports itself, and pod traffic to \
+                 other machines is not masqueraded; load the kernel modules: modprobe nf_tables \
+                 nft_chain_nat nft_masq nft_numgen nft_fib_ipv4 nft_reject_ipv4",
                 isopod_netfilter::probe().await.err().map(|e| Error::from(e).report()),
             )
         }];
@@ -113,7 +113,7 @@ fn in_scratch_namespace() -> Result<[Probe; 2], NamespaceError> {
             gateways: Vec::new(),
         };
         let vxlan = problem(overlay::make(&handle, &end).await.map(drop));
-        let hint = "without it, pods reach only the nodes that a direct route works for; load the module: modprobe vxlan";
+        let hint = "without VXLAN, pods reach only the nodes to which a direct route works; load the module: modprobe vxlan";
         Ok([
             Probe::new("bridge and veth links", "load the modules: modprobe bridge veth", links),
             Probe { optional: true, ..Probe::new("VXLAN", hint, vxlan) },

@@ -73,8 +73,9 @@ impl UserspaceFallback {
     pub(crate) fn emit_events(&self, lease: &Lease, ips: &[IpAddr], recorder: &EventRecorder) {
         let ips: Vec<String> = ips.iter().map(ToString::to_string).collect();
         let message = format!(
-            "this node cannot use nftables, so what the pod sends to machines outside of the cluster keeps its address {}, \
-             and is answered only where that is routed to this node: {}",
+            "this node cannot use nftables, so the pod's traffic to machines outside the cluster \
+             keeps the source address {}; replies arrive only if that address is routed to this node: \
+             {}",
             ips.join(", "),
             self.why
         );

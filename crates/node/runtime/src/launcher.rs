@@ -71,7 +71,7 @@ impl Launcher {
         if let Ok(ready) = tokio::time::timeout(PARENT_TIMEOUT, &mut forked).await {
             return ready;
         }
-        tracing::warn!("a shim is slow to start: replacing the parent of the shims, which may be stuck");
+        tracing::warn!("a shim is slow to start: replacing the shims' parent process, which may be stuck");
         self.release();
         let ready = tokio::time::timeout(START_TIMEOUT - PARENT_TIMEOUT, forked).await;
         ready.unwrap_or_else(|_| {

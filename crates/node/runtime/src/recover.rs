@@ -153,7 +153,10 @@ impl Inner {
         let deadline = tokio::time::Instant::now() + RESUME_TIMEOUT;
         for (sandbox, resumed) in resuming {
             if tokio::time::timeout_at(deadline, resumed).await.is_err() {
-                tracing::warn!(sandbox, "the pod's shim does not answer, starting without it");
+                tracing::warn!(
+                    sandbox,
+                    "the pod's shim does not answer, continuing runtime startup without waiting for it"
+                );
             }
         }
     }
@@ -171,7 +174,10 @@ impl Inner {
         let states = match sandbox.shim.containers().await {
             Ok(states) => states,
             Err(e) => {
-                tracing::info!(sandbox = sandbox.id, "pod has stopped with its node or its shim: {e}");
+                tracing::info!(
+                    sandbox = sandbox.id,
+                    "pod stopped because the node restarted or its shim exited: {e}"
+                );
                 return self.end_sandbox(sandbox, lose);
             }
         };

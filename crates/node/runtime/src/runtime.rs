@@ -163,7 +163,7 @@ impl Runtime {
             if config.host_netns_dir
                 && let Err(error) = crate::netns::prepare_host_dir()
             {
-                tracing::warn!(%error, "pinning network namespaces in the run directory instead");
+                tracing::warn!(%error, "failed to prepare the host's network namespace directory, using the run directory instead");
                 config.host_netns_dir = false;
             }
             make_bundles(&config.state)?;

@@ -19,7 +19,7 @@ pub(crate) async fn create(
         if let Err(Ok(id)) = sender.send(create.await)
             && let Err(e) = remove(id.clone()).await
         {
-            tracing::warn!(id, "failed to remove what a cancelled call created: {e}");
+            tracing::warn!(id, "failed to clean up after a cancelled runtime call: {e}");
         }
     });
     receiver.await.map_err(|_| Error::Precondition("the creation was aborted".to_owned()))?

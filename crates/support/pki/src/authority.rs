@@ -65,7 +65,7 @@ impl Authority {
             }
             (others, life) = (rest, validity.life_of_replacement(CA_LIFE, now));
         } else if !fresh_key {
-            tracing::warn!(file = %cert_path.display(), "creating a missing CA certificate for its key");
+            tracing::warn!(file = %cert_path.display(), "CA certificate is missing, creating a new one for the existing CA key");
         }
         let own = self_sign(common_name, &key, life, now)?;
         if fresh_key {

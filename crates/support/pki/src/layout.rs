@@ -252,7 +252,7 @@ fn service_account_key(config: &Config) -> Result<(PrivateKey, bool), Error> {
             return Err(Error::Corrupt { path, reason: "its private and public keys do not match".into() });
         }
         if !is_new {
-            tracing::warn!(file = %public.display(), "writing the public key of sa.key again");
+            tracing::warn!(file = %public.display(), "the public key file is missing or does not match sa.key, rewriting it");
         }
         write_private(&public, key.public_key_pem().as_bytes())?;
     }

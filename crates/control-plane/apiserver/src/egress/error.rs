@@ -41,12 +41,12 @@ pub(crate) enum HandshakeError {
     Queue(tokio::sync::mpsc::error::TrySendError<Vec<u8>>),
     #[error(transparent)]
     Grpc(isopod_plugin_api::Error),
-    #[error("its response headers are too large")]
+    #[error("the proxy's response headers are too large")]
     ResponseTooLarge,
-    #[error("it ended the call")]
+    #[error("the proxy ended the call")]
     StreamEnded,
     #[error("dial closed")]
     DialClosed,
-    #[error("its response does not match the dial request")]
+    #[error("the proxy's response does not match the dial request")]
     UnexpectedResponse,
 }

@@ -98,9 +98,9 @@ async fn pods_are_reached_through_a_grpc_proxy_and_dial_errors_are_reported() {
     let answer = caller.get(&page(8080)).await;
     assert_eq!((answer.code, answer.bytes.len()), (200, 1_000_000));
     assert!(answer.bytes.iter().all(|letter| *letter == b'x'));
-    refused(2, "it ended the call").await;
+    refused(2, "the proxy ended the call").await;
     refused(3, "the proxy does not connect to 198.51.100.7:3: \"no agent\"").await;
-    refused(4, "its response does not match the dial request").await;
+    refused(4, "the proxy's response does not match the dial request").await;
     server.stop();
     while !events.lock().iter().any(|event| event == "closed") {
         tokio::task::yield_now().await;

@@ -197,7 +197,8 @@ fn yield_to_other(service: &Service, view: &View) -> Plan {
     let mut providers = view.nodes.iter().filter_map(|node| node.spec().field(NodeSpec::PROVIDER_ID).get());
     let hold = is_held(service) && providers.any(|id| !id.starts_with("k3s://"));
     let conditions = ownership::with(service, Some((Ownership::Yielded, Origin::Nodes, &[])), view.now);
-    let text = "Another load balancer has changed the addresses, so the nodes' are not assigned";
+    let text =
+        "Another load balancer has changed the Service's addresses, so the nodes' addresses are not assigned";
     let mut plan = Plan::nothing();
     plan.push(write(service, json!({"conditions": conditions}), hold).ok_event(Event::normal(
         reference(service),

@@ -97,8 +97,8 @@ pub fn of_service(service: &Service, has_load_balancer: bool) -> Vec<Finding> {
 
 /// The findings of a NetworkPolicy while a server's node enforces none.
 pub fn of_policy(policy: &NetworkPolicy) -> Vec<Finding> {
-    let text = "isopod does not enforce this policy on nodes that run with --disable-network-policy, as a server does; \
-                remove that flag, unless another program enforces policies";
+    let text = "isopod does not enforce this policy on nodes that run with --disable-network-policy, and a \
+     server runs with that flag; remove the flag, unless another program enforces policies";
     vec![on(policy, FEATURE_DISABLED, text)]
 }
 
@@ -162,13 +162,13 @@ fn of_hooks(pod: &Pod) -> Vec<Finding> {
             _ if value.is_empty() || !["", "pre.", "post."].contains(&phase) => return None,
             "container" if !has_container(value) => "names no container of the pod, so the hook fails",
             "on-error" if !["Fail", "Continue"].contains(&value) => {
-                "must be Fail or Continue, and counts as Fail"
+                "must be Fail or Continue, so Fail is used"
             }
             "timeout" if isopod_api::duration::parse(value).is_err() => {
-                "must be a duration such as 2m, and counts as 30s"
+                "must be a duration such as 2m, so 30s is used"
             }
             "command" if value.starts_with('[') && serde_json::from_str::<Vec<String>>(value).is_err() => {
-                "is not a JSON list of strings, so it counts as the name of a program"
+                "is not a JSON list of strings, so it is treated as the name of a program"
             }
             _ => return None,
         };

@@ -77,7 +77,9 @@ impl Engine {
         let deadline = Instant::now() + COMPACTION_WAIT_MAX;
         while self.must_wait(bytes) {
             if Instant::now() >= deadline {
-                tracing::warn!("rejecting a write: a checkpoint or snapshot keeps history from being freed");
+                tracing::warn!(
+                    "rejecting a write: a checkpoint or snapshot in progress prevents compaction from freeing space"
+                );
                 return Err(Error::TooManyRequests);
             }
             self.live.queue.nudge();

@@ -55,7 +55,7 @@ impl<'a> Policy<'a> {
                 _ if !wins => Condition::no("Accepted", "Conflicted", "an older policy has the same target"),
                 Err(invalid) => invalid.clone(),
                 Ok(_) if has_options => {
-                    Condition::yes("Accepted", "Accepted", "the policy applies, except its options")
+                    Condition::yes("Accepted", "Accepted", "the policy applies, but its options are ignored")
                 }
                 Ok(_) => Condition::yes("Accepted", "Accepted", "the policy applies"),
             };

@@ -63,7 +63,7 @@ impl Systemd {
         Bus::connect_peer(Path::new(PRIVATE_SOCKET)).await.map_err(|error| {
             let remedy = "start systemd, or configure the container runtime for the cgroupfs driver";
             let text = format!(
-                "the cgroup driver is systemd, which is not reachable at {PRIVATE_SOCKET} ({error}); {remedy}"
+                "the cgroup driver is systemd, but systemd is not reachable at {PRIVATE_SOCKET} ({error}); {remedy}"
             );
             io::Error::new(error.kind(), text)
         })

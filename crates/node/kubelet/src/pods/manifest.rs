@@ -46,7 +46,7 @@ enum Origin<'a> {
 /// Why a static pod manifest is rejected. Messages are shown in the `InvalidManifest` event.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ManifestError {
-    #[error("{0} bytes are more than {MANIFEST_MAX}")]
+    #[error("the manifest has {0} bytes, more than the limit of {MANIFEST_MAX}")]
     TooLarge(u64),
     #[error("the Pod schema is not available")]
     NoSchema,

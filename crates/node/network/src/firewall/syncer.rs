@@ -49,8 +49,9 @@ pub fn maintain(network: &Network) -> BoxFuture<'_, Result<(), Error>> {
                     if failures == 2 {
                         tracing::warn!(
                             error = error.report(),
-                            "failed to update the host firewall, which may cut pods off: accept traffic from the \
-                             interfaces isopod* there, and set --manage-firewall=false"
+                            "failed to update the host firewall, which may block pod traffic: allow \
+                             traffic from the isopod* interfaces in the firewall, and set \
+                             --manage-firewall=false"
                         );
                     }
                     backoff.next_delay()

@@ -172,8 +172,8 @@ fn open(ipv6: bool) -> Option<ProbeSocket> {
     let opened = ProbeSocket::open(ipv6).inspect_err(|error| {
         tracing::warn!(
             %error,
-            "failed to open a packet socket, which needs CAP_NET_RAW: direct routes to other nodes are used untested, \
-             so a cloud network needs --force-overlay"
+            "failed to open a packet socket (needs CAP_NET_RAW), so direct routes to other nodes are \
+             used without a test; on a cloud network, set --force-overlay"
         );
     });
     opened.ok()

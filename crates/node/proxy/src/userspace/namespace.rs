@@ -276,9 +276,9 @@ impl Namespace {
             RouteEntry::To(ip) => add(&self.node, through(ip.into(), self.link), &ip.into()).await?,
             RouteEntry::ToPort(to) => {
                 let refused = detour::add(&self.node, to).await.err();
-                return Ok(
-                    refused.map(|error| (to, io::Error::other(format!("no routing rule for it: {error}"))))
-                );
+                return Ok(refused.map(|error| {
+                    (to, io::Error::other(format!("failed to add a routing rule for the port: {error}")))
+                }));
             }
         }
         Ok(None)

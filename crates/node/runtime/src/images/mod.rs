@@ -158,7 +158,7 @@ impl ImageStore {
         let probe = |format| probe_overlay(&self.root, format);
         let (format, why) = snapshotter.select(&self.root, index.format_in_use(), &probe)?;
         if why.is_some() && probe_space(&self.root).is_err() {
-            tracing::warn!("the disk is too full to test overlayfs, keeping the snapshotter");
+            tracing::warn!("the disk is too full to test overlayfs, keeping the current snapshotter");
             return Ok(());
         }
         if let Some(error) = why {

@@ -71,27 +71,47 @@ fn reach<'f>(
         Destination::Pod(pod) => to_pod(pod),
         Destination::Service(found) if service::is_headless(found) && !found.spec().selector().is_empty() => {
             match service::ready_pods(cluster, found, Client::Pod(source)) {
-                Ok(ready) => name::headless_port::explain(found, port, ready.first().copied().map(to_pod).unwrap_or_default()),
+                Ok(ready) => name::headless_port::explain(
+                    found,
+                    port,
+                    ready.first().copied().map(to_pod).unwrap_or_default(),
+                ),
                 Err(steps) => steps,
             }
         }
         Destination::Service(found) => service::follow_number(cluster, found, port, Client::Pod(source)),
-        Destination::Address(ip) => vec![policy::to_address(cluster, source, ip, port).unwrap_or_else(|| {
-            Step::unexplained(None, format!("{ip} is no pod or Service that you can see; whether it answers, and whether a NetworkPolicy behind it admits the pod, is not known"))
-        })],
+        Destination::Address(ip) => {
+            vec![policy::to_address(cluster, source, ip, port).unwrap_or_else(|| {
+                Step::unexplained(
+                    None,
+                    format!(
+                        "{ip} is not a pod or Service that you can see; cannot check whether it answers, or \
+             whether a NetworkPolicy there admits the pod"
+                    ),
+                )
+            })]
+        }
         Destination::Outside => {
             let ip = cluster.facts.addresses(host).ok().and_then(|all| all.iter().copied().min());
-            let message = format!("{host} is outside the cluster: whether the node resolves it, and whether it answers, is not known");
+            let message = format!(
+                "{host} is outside the cluster: cannot check whether the node resolves it, or whether it answers"
+            );
             let mut steps = vec![Step::unexplained(None, message)];
             // An address for documentation stands for the internet.
             let denial = policy::to_address(cluster, source, ip.unwrap_or([198, 51, 100, 1].into()), port);
             steps.extend(denial.map(|mut step| {
-                if step.fix.drain(..).count() == 0 { return step; }
+                if step.fix.drain(..).count() == 0 {
+                    return step;
+                }
                 if ip.is_none() {
                     step.verdict = Verdict::Unknown;
-                    step.message = format!("egress policies limit the outside addresses that the pod reaches on port {port}");
+                    step.message = format!(
+                        "egress policies limit the outside addresses that the pod reaches on port {port}"
+                    );
                 }
-                step.with_hint("policies match addresses, not names: allow all addresses of the host with an ipBlock")
+                step.with_hint(
+                    "policies match addresses, not names: allow all addresses of the host with an ipBlock",
+                )
             }));
             steps
         }

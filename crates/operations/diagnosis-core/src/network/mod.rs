@@ -158,10 +158,10 @@ mod tests {
             ok: Ingress shop/shop, rule /
             ok: Service shop/web has 1 ready pod
             ok: pod web-1 listens on port 8080
-            unknown HostNotRouted: no Ingress or route has the host other.example.com, as far as namespace shop shows
+            unknown HostNotRouted: no Ingress or route has the host other.example.com (only namespace shop was checked)
               hint: a request needs the host of a rule, such as: shop.example.com
             problem ServiceMissing: Service shop/postgres does not exist
-              hint: create it with `kubectl expose`, or use one of: web
+              hint: create the Service with `kubectl expose`, or use one of: web
         "#]].assert_eq(&(urls + &ask_from(&world, "postgres", 80) + &survey(&world)));
     }
 

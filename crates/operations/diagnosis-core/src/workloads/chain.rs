@@ -66,7 +66,9 @@ pub(crate) fn object(subject: &Subject, facts: &Facts) -> Vec<Step> {
     if is_quiet && resource.is_none() && pods.is_empty() && condition(object, "Ready", "True").is_none() {
         return vec![Step::unexplained(
             subject.clone(),
-            format!("{subject} exists, but has no pods and no failing condition, and no rule knows its kind"),
+            format!(
+                "{subject} exists, but has no pods and no failing condition, and `isopod why` has no checks for its kind"
+            ),
         )];
     }
     [vec![summary(subject, object, &pods, steps.is_empty())], pod::merged(steps)].concat()
@@ -106,7 +108,7 @@ fn summary(subject: &Subject, object: &Value, pods: &[&Pod], is_alone: bool) -> 
     } else if is_alone && resource_of(subject).is_some_and(|one| WORKLOADS.contains(&one)) {
         format!("{subject} has no active pods, and its status reports no failure")
     } else if is_alone {
-        format!("{subject} exists, and no rule finds a problem in its status")
+        format!("{subject} exists, and no check found a problem in its status")
     } else {
         format!("{subject} exists")
     };

@@ -61,7 +61,8 @@ fn unresolved<'l>(line: &'l str, namespace: &str) -> Option<&'l str> {
 fn outliving(case: &Case, running: &Member) -> Option<Step> {
     let done = members(case.pod).find(|one| !one.is_init && one.status.state().terminated().is_set())?;
     let age = case.scope.age(done.status.state().terminated().finished_at());
-    let message = format!("{done} has finished, but {running} runs on, so the pod does not complete");
+    let message =
+        format!("{done} has finished, but {running} is still running, so the pod does not complete");
     let hint = format!(
         "if {} is a sidecar, move it to `initContainers` with `restartPolicy: Always`",
         running.spec.name()

@@ -125,7 +125,7 @@ fn cause(case: &Case, is_outdated: bool) -> Step {
     let found = node::of_pod(case)
         .or_else(|| workload::terminating::check(case.scope, &case.owner, pod.json()))
         .or_else(|| {
-            is_outdated.then(|| case.waiting("Outdated", "pods of a replaced template are not ready"))
+            is_outdated.then(|| case.waiting("Outdated", "pods of an outdated pod template are not ready"))
         })
         .or_else(|| node::evicted::check(case));
     if let Some(step) = found {

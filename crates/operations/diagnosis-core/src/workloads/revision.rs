@@ -61,7 +61,7 @@ pub(super) fn offering_undo(case: &Case, step: Step) -> Step {
     }
     let first = step.hint.as_ref().map(|hint| format!("{hint}; ")).unwrap_or_default();
     step.with_hint(format!(
-        "{first}old pods still serve, and `kubectl -n {} rollout undo deployment/{}` goes back",
+        "{first}old pods still serve, and `kubectl -n {} rollout undo deployment/{}` rolls back",
         case.namespace(),
         case.owner.name
     ))

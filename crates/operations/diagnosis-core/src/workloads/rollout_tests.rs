@@ -73,7 +73,7 @@ fn probe_of_a_native_sidecar_is_checked() {
     let socket = Socket { protocol: Transport::Tcp, address: "0.0.0.0:8080".parse().expect("an address") };
     let world = World::new([pod, event("web", "Unhealthy", "Readiness probe failed: connection refused")])
         .with(Need::Sockets(web()), Fact::Sockets(vec![socket]));
-    assert_has(&ask(&world), "probe of sidecar container proxy asks port 80, but the pod listens on 8080");
+    assert_has(&ask(&world), "probe of sidecar container proxy uses port 80, but the pod listens on 8080");
 }
 
 /// A pod as the node controller leaves it.

@@ -135,7 +135,7 @@ fn autoscaler_needs_requests() {
         object("Deployment", "web", template, json!({})),
     ]);
     expect![[r#"
-        problem AutoscalerNeedsRequests: it scales by a share of the cpu request, but container app of web has none
+        problem AutoscalerNeedsRequests: the HPA scales on cpu utilization, which needs a request, but container app of web has none
           hint: set `resources.requests` on every container
     "#]].assert_eq(&answer);
 }
@@ -160,7 +160,7 @@ fn stuck_namespace_names_what_remains() {
     let world = World::new([with_metadata(namespace, "namespace", json!(""))]);
     expect![[r#"
         problem StuckTerminating: old was deleted, but a.io/hold remains
-          hint: run `isopod why` in the namespace, and repair the controller or API that is named
+          hint: run `isopod why` in the namespace, and repair the controller or API that the message names
     "#]]
     .assert_eq(&world.ask(&Inquiry::Workloads(None)));
 }

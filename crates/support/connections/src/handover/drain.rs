@@ -218,7 +218,11 @@ impl Drain {
         let (early, late) = (&self.early[stage as usize], &self.late[stage as usize]);
         let count = wait_for_zero(std::slice::from_ref(late), deadline).await + early.load(SeqCst);
         if count > 0 {
-            tracing::warn!(?stage, count, "timed out waiting for connections, which the restart closes");
+            tracing::warn!(
+                ?stage,
+                count,
+                "timed out draining connections; the restart closes the remaining ones"
+            );
         }
     }
 }

@@ -179,14 +179,14 @@ impl Mover<'_> {
                 format!("node {} does not have volume {name}", found.from)
             } else if self.node(&found.to).has(name).await? {
                 format!(
-                    "node {} already has {}/{name}: move it away",
+                    "node {} already has {}/{name}: move that directory away",
                     found.to,
                     self.root(&found.to)?.directory
                 )
             } else if name != self.name
                 && Move::active(&volume).is_some_and(|own| own.phase != Phase::Requested)
             {
-                format!("another move of volume {name} is not over")
+                format!("another move of volume {name} is still in progress")
             } else {
                 continue;
             };
@@ -236,7 +236,7 @@ impl Mover<'_> {
             let writers = Writers::Ending { seconds_max: STOP_MARGIN_SECONDS };
             if !copy.transfer.pass(writers, true).await? || !copy.compare().await? {
                 return Err(Failure(format!(
-                    "the copy of volume {} differs from it",
+                    "the copy of volume {} differs from the original",
                     copy.transfer.from.name
                 )));
             }

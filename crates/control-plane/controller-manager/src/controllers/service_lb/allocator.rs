@@ -102,7 +102,7 @@ impl Allocator {
         match maps.patch(CONFIG_MAP, &PatchParams::apply(CONFIG_MAP).force(), &patch).await {
             Ok(_) => stored.replace(history).is_some(),
             Err(error) => {
-                tracing::warn!(%error, "failed to record the pool's addresses");
+                tracing::warn!(%error, "failed to record the addresses of the load balancer pool");
                 false
             }
         }
@@ -124,6 +124,6 @@ async fn holder(address: IpAddr, was_assigned: bool) -> Option<String> {
             return None;
         }
     };
-    tracing::info!(%address, "skipping an address of the pool, since {machine} has it");
+    tracing::info!(%address, "skipping an address of the load balancer pool: {machine} already uses it");
     Some(machine)
 }

@@ -28,7 +28,7 @@ pub(super) async fn run(queue: Queue, shared: Arc<Shared>) {
             packet = queue.next() => match packet {
                 Ok((id, Some(addresses))) => hold(&queue, &shared, &mut waiting, id, addresses).await,
                 Ok((id, None)) => queue.decide(id, Verdict::Accept),
-                Err(error) => return tracing::error!(%error, "failed to read held connections"),
+                Err(error) => return tracing::error!(%error, "failed to read the connections that are held for sleeping Services"),
             },
             () = shared.release.notified() => release(&queue, &shared, &mut waiting).await,
             () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
@@ -36,7 +36,7 @@ pub(super) async fn run(queue: Queue, shared: Arc<Shared>) {
             }
         };
         if let Err(error) = handled {
-            tracing::warn!(%error, "failed to pass on a held connection");
+            tracing::warn!(%error, "failed to forward a connection that was held for a sleeping Service");
         }
     }
 }

@@ -30,7 +30,7 @@ pub(super) fn check(cluster: &Cluster<'_>, service: &Service) -> Option<Step> {
         .creation_timestamp()
         .get()
         .map_or(0, |time| cluster.facts.now().as_second() - time.as_second());
-    let hint = "on the nodes' addresses a port belongs to one Service: use another port, an Ingress, or --load-balancer-pool";
+    let hint = "only one Service can use a port on the nodes' addresses: use another port, an Ingress, or --load-balancer-pool";
     Some(match (event, service.spec().load_balancer_class()) {
         (Some((message, _)), _) => {
             Step::problem(CAUSE, subject, format!("the Service gets no external address: {message}"))
@@ -58,7 +58,7 @@ mod tests {
     fn port_belongs_to_the_ingress() {
         expect![[r#"
             problem LoadBalancerPending: the Service gets no external address: port 80/TCP is used by kube-system/ingress-80
-              hint: on the nodes' addresses a port belongs to one Service: use another port, an Ingress, or --load-balancer-pool
+              hint: only one Service can use a port on the nodes' addresses: use another port, an Ingress, or --load-balancer-pool
         "#]].assert_eq(&survey(&changed([
             json!({"kind": "Service", "spec": {"type": "LoadBalancer"}}),
             event("web", "SyncLoadBalancerFailed", "port 80/TCP is used by kube-system/ingress-80", "11:59"),

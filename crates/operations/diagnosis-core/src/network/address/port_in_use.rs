@@ -28,7 +28,7 @@ pub(in crate::network) fn check(
     }
     Some(
         Step::problem(CAUSE, subject.clone(), message)
-            .with_hint("stop the other program, which `ss -ltnp` on the node names, or use another port"),
+            .with_hint("stop the other program (find it with `ss -ltnp` on the node), or use another port"),
     )
 }
 
@@ -45,7 +45,7 @@ mod tests {
         };
         expect![[r#"
             problem PortInUse: another process of the node listens on 192.0.2.1:80
-              hint: stop the other program, which `ss -ltnp` on the node names, or use another port
+              hint: stop the other program (find it with `ss -ltnp` on the node), or use another port
         "#]]
         .assert_eq(&survey(&at("11:59")));
         assert_eq!(survey(&at("11:10")), "");

@@ -85,7 +85,7 @@ pub(in crate::network) fn steps(
     let subject = subject_of(&Resource::SERVICES, service);
     let hint = match port.node_port() {
         0 => format!(
-            "{subject} has that port only inside the cluster: give it the type LoadBalancer, or an Ingress"
+            "{subject} exposes that port only inside the cluster: change its type to LoadBalancer, or add an Ingress"
         ),
         node_port => format!("on a node's address, {subject} has port {node_port}"),
     };

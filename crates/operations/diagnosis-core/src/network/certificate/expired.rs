@@ -13,7 +13,7 @@ pub(super) fn check(user: &Subject, name: &str, certificate: &Certificate<'_>, n
             1 => "1 day".to_owned(),
             days => format!("{days} days"),
         };
-        (format!("expired {age} ago"), "renew it, and replace the Secret")
+        (format!("expired {age} ago"), "renew the certificate, and replace the Secret")
     } else if now < certificate.not_before {
         let start = jiff::Timestamp::from_second(certificate.not_before).unwrap_or(jiff::Timestamp::MAX);
         (format!("is not valid until {start}"), "check the clocks of this machine and of the issuer")
@@ -36,7 +36,7 @@ mod tests {
     fn certificate_has_expired() {
         expect![[r#"
             problem CertificateExpired: the certificate in Secret tls expired 3 days ago
-              hint: renew it, and replace the Secret
+              hint: renew the certificate, and replace the Secret
         "#]]
         .assert_eq(&survey(&secure("shop.example.com", -4)));
     }
@@ -45,9 +45,9 @@ mod tests {
     fn age_and_start_are_named() {
         expect![[r#"
             problem CertificateExpired: the certificate in Secret tls expired less than a day ago
-              hint: renew it, and replace the Secret
+              hint: renew the certificate, and replace the Secret
             problem CertificateExpired: the certificate in Secret tls expired 1 day ago
-              hint: renew it, and replace the Secret
+              hint: renew the certificate, and replace the Secret
             problem CertificateExpired: the certificate in Secret tls is not valid until 2026-01-06T12:55:00Z
               hint: check the clocks of this machine and of the issuer
         "#]]

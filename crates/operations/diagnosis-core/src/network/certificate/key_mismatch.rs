@@ -17,7 +17,7 @@ pub(super) fn check(user: &Subject, name: &str, secret: &Secret) -> Option<Step>
     );
     Some(
         Step::problem(CAUSE, user.clone(), message)
-            .with_hint("use the key of the first certificate in tls.crt, which must be the host's own"),
+            .with_hint("tls.key must be the key of the first certificate in tls.crt, and that certificate must be the host's, not a CA's"),
     )
 }
 
@@ -34,9 +34,9 @@ mod tests {
         let answer = with(&other.key_pem) + &with("key.pem");
         expect![[r#"
             problem CertificateKeyMismatch: the key in Secret tls does not match its certificate, so clients get a self-signed certificate
-              hint: use the key of the first certificate in tls.crt, which must be the host's own
+              hint: tls.key must be the key of the first certificate in tls.crt, and that certificate must be the host's, not a CA's
             problem CertificateMalformed: Secret tls does not have a PEM certificate in tls.crt and a key in tls.key
-              hint: create it again with `kubectl create secret tls`, which checks and encodes the files
+              hint: create the Secret again with `kubectl create secret tls`, which checks and encodes the files
         "#]].assert_eq(&answer);
     }
 }

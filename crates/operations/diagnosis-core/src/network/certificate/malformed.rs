@@ -10,7 +10,7 @@ pub(super) fn step(user: &Subject, name: &str) -> Step {
         user.clone(),
         format!("Secret {name} does not have a PEM certificate in tls.crt and a key in tls.key"),
     )
-    .with_hint("create it again with `kubectl create secret tls`, which checks and encodes the files")
+    .with_hint("create the Secret again with `kubectl create secret tls`, which checks and encodes the files")
 }
 
 #[cfg(test)]
@@ -24,7 +24,7 @@ mod tests {
     fn content_is_not_shown() {
         expect![[r#"
             problem CertificateMalformed: Secret tls does not have a PEM certificate in tls.crt and a key in tls.key
-              hint: create it again with `kubectl create secret tls`, which checks and encodes the files
+              hint: create the Secret again with `kubectl create secret tls`, which checks and encodes the files
         "#]].assert_eq(&survey(&changed([
             json!({"kind": "Ingress", "spec": {"tls": [{"secretName": "tls"}]}}),
             json!({"kind": "Secret", "metadata": {"name": "tls"}, "data": {"tls.crt": "aHVudGVyMg=="}}),

@@ -24,7 +24,7 @@ pub(super) fn step(
     }
     let names = cluster.facts.names(&Resource::SECRETS, Some(namespace)).unwrap_or_default();
     let hint = nearest(name, names).map_or_else(
-        || format!("create it in namespace {namespace} with `kubectl create secret tls`"),
+        || format!("create the Secret in namespace {namespace} with `kubectl create secret tls`"),
         |near| format!("did you mean {near}?"),
     );
     Step::problem(CAUSE, user.clone(), message).with_hint(hint)
@@ -44,7 +44,7 @@ mod tests {
             || json!({"kind": "Ingress", "metadata": {"annotations": {"kubernetes.io/tls-acme": "true"}}});
         expect![[r#"
             problem CertificateMissing: Secret tls does not exist, so clients get a self-signed certificate
-              hint: create it in namespace shop with `kubectl create secret tls`
+              hint: create the Secret in namespace shop with `kubectl create secret tls`
         "#]]
         .assert_eq(&survey(&changed([tls()])));
         assert_eq!(survey(&changed([tls(), acme()])), "");

@@ -27,7 +27,7 @@ pub(super) fn check(
             format!("the certificate in Secret {name} is not for {host}: it has {known}"),
         )
         .with_hint(
-            "issue one with the host as a subject alternative name; a wildcard covers exactly one label",
+            "issue a certificate with the host as a subject alternative name; a wildcard covers exactly one label",
         ),
     )
 }
@@ -42,7 +42,7 @@ mod tests {
     fn wildcard_covers_one_label() {
         expect![[r#"
             problem CertificateWrongHost: the certificate in Secret tls is not for shop.example.com: it has *.shop.example.com
-              hint: issue one with the host as a subject alternative name; a wildcard covers exactly one label
+              hint: issue a certificate with the host as a subject alternative name; a wildcard covers exactly one label
         "#]].assert_eq(&survey(&secure("*.shop.example.com", 30)));
         assert_eq!(survey(&secure("*.example.com", 30)), "");
     }

@@ -23,8 +23,9 @@ pub(super) fn check(pod: &Pod, host: &str) -> Option<Step> {
         "" | "ClusterFirst" if pod.spec().host_network() => ("hostNetwork", "ClusterFirstWithHostNet"),
         _ => return None,
     };
-    let message =
-        format!("with {reason} the pod has the node's DNS settings, and not the cluster's, for {host}");
+    let message = format!(
+        "because of {reason}, the pod looks up {host} with the node's DNS settings instead of the cluster's"
+    );
     // The node's nameserver can be cluster DNS itself, but the node's search path never has the cluster's domains.
     let step = if host.ends_with(".local") {
         Step::unexplained(subject, message)
@@ -48,7 +49,7 @@ mod tests {
                     "dnsPolicy": policy}})])
         };
         expect![[r#"
-            problem ClusterDnsNotUsed: with hostNetwork the pod has the node's DNS settings, and not the cluster's, for web
+            problem ClusterDnsNotUsed: because of hostNetwork, the pod looks up web with the node's DNS settings instead of the cluster's
               hint: set dnsPolicy to ClusterFirstWithHostNet in the pod's template
         "#]].assert_eq(&ask_from(&client("ClusterFirst"), "web", 80));
         assert!(!ask_from(&client("ClusterFirstWithHostNet"), "web", 80).contains("problem"));

@@ -30,7 +30,7 @@ pub(in crate::network) fn check(cluster: &Cluster<'_>, pod: &Pod, port: u16) -> 
     Step::problem(
         CAUSE,
         subject,
-        format!("localhost is the pod itself, in which nothing listens on port {port}"),
+        format!("localhost is the pod itself, and nothing in the pod listens on port {port}"),
     )
     .with_hint(hint)
 }
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn service_with_that_port_is_suggested() {
         expect![[r#"
-            problem LocalhostIsOwnPod: localhost is the pod itself, in which nothing listens on port 80
+            problem LocalhostIsOwnPod: localhost is the pod itself, and nothing in the pod listens on port 80
               hint: connect to a Service instead: web:80
         "#]]
         .assert_eq(&ask_from(&shop(), "localhost", 80));

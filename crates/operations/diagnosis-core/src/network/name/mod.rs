@@ -148,7 +148,7 @@ mod tests {
     #[test]
     fn outside_host_is_unknown() {
         expect![[r#"
-            unknown: api.example.org is outside the cluster: whether the node resolves it, and whether it answers, is not known
+            unknown: api.example.org is outside the cluster: cannot check whether the node resolves it, or whether it answers
         "#]].assert_eq(&ask_from(&shop(), "api.example.org", 443));
     }
 }

@@ -36,7 +36,7 @@ pub(super) fn find<'f>(
         }
         let step = Step::unexplained(subject, format!("{name} has no DNS record until its pod is ready"))
             .with_hint(
-                "peers that need each other to become ready need publishNotReadyAddresses on the Service",
+                "if the pods must reach each other to become ready, set publishNotReadyAddresses on the Service",
             );
         return Err([step].into_iter().chain(crate::workloads::pods(&[pod], cluster.facts)).collect());
     }
@@ -48,7 +48,7 @@ pub(super) fn find<'f>(
         .find(|pod| pod.metadata().name() == name || pod.spec().hostname() == name)
     {
         Some(_) => format!(
-            "the pod needs a hostname and the subdomain {}; a StatefulSet sets both if that is its serviceName",
+            "the pod needs a hostname and the subdomain {}; a StatefulSet sets both if its serviceName is this Service",
             subject.name
         ),
         None => format!(
@@ -76,7 +76,7 @@ mod tests {
         };
         expect![[r#"
             problem PodNameNotPublished: Service shop/web publishes no pod under the name web-1
-              hint: the pod needs a hostname and the subdomain web; a StatefulSet sets both if that is its serviceName
+              hint: the pod needs a hostname and the subdomain web; a StatefulSet sets both if its serviceName is this Service
         "#]].assert_eq(&ask_from(&with("other"), "web-1.web", 8080));
         expect![[r#"
             ok: no NetworkPolicy denies the connection

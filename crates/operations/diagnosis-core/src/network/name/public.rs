@@ -19,7 +19,7 @@ pub(in crate::network) fn check(request: &Request<'_>, expected: &[&str]) -> Opt
         Ok(found) => Step::unexplained(
             None,
             format!(
-                "{host} resolves to {}, which is not the ingress unless it forwards there",
+                "{host} resolves to {}, which is not an address of the ingress; requests arrive only if that address forwards them",
                 joined(found)
             ),
         ),
@@ -41,7 +41,7 @@ mod tests {
     #[test]
     fn name_leads_elsewhere() {
         expect![[r#"
-            unknown: shop.example.com resolves to 192.0.2.1, which is not the ingress unless it forwards there
+            unknown: shop.example.com resolves to 192.0.2.1, which is not an address of the ingress; requests arrive only if that address forwards them
               hint: point its DNS record to 192.0.2.9
             ok: Ingress shop/shop, rule /
             ok: Service shop/web has 1 ready pod

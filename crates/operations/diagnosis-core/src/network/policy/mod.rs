@@ -203,7 +203,11 @@ pub(super) fn from_outside(cluster: &Cluster<'_>, target: &Target<'_>) -> Vec<St
         Ok(None) => Vec::new(),
         Ok(Some(names)) => vec![Step::unexplained(
             target.subject(),
-            format!("{} admit all clients to port {}, and yours is not known", names.do_not(), target.number),
+            format!(
+                "{} admit all clients to port {}, and your client's address is not known",
+                names.do_not(),
+                target.number
+            ),
         )],
         Err(why) => vec![Step::unchecked(target.subject(), "NetworkPolicies", &why)],
     }

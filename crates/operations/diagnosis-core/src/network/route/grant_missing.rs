@@ -29,8 +29,9 @@ pub(super) fn check(
         .collect();
     if !refused.is_empty() && refused.iter().all(|backend| backend["weight"] == 0) {
         // The condition names one reference, so others may be refused too.
-        let message =
-            format!("{message}; that backend has weight 0, and the grants of others are not checked");
+        let message = format!(
+            "{message}; that backend has weight 0, and the ReferenceGrants of the other backends are not checked"
+        );
         return Some(Step::unexplained(subject.clone(), message));
     }
     let step = Step::problem(CAUSE, subject.clone(), message);

@@ -18,7 +18,7 @@ pub(super) fn step(routing: &super::table::Routing<'_>, host: &str) -> Step {
     }
     let hint = match nearest(host, hosts.iter().copied()) {
         Some(near) => format!("did you mean {near}?"),
-        None if hosts.is_empty() => "create one with `kubectl create ingress`".to_owned(),
+        None if hosts.is_empty() => "create an Ingress with `kubectl create ingress`".to_owned(),
         None => format!("a request needs the host of a rule, such as: {}", first_of(hosts, 5)),
     };
     step.with_hint(hint)

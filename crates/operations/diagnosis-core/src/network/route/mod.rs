@@ -263,7 +263,7 @@ fn unrouted<'f>(
             return vec![Step::unexplained(
                 subject.clone(),
                 format!(
-                    "{subject} has the host, but no listener and rule of the built-in ingress take a GET of this URL"
+                    "{subject} has the host, but no listener and rule of the built-in ingress match a GET request for this URL"
                 ),
             )];
         }
@@ -276,7 +276,7 @@ fn unrouted<'f>(
     }
     if let Some(namespace) = scope {
         step.verdict = Verdict::Unknown;
-        step.message = format!("{}, as far as namespace {namespace} shows", step.message);
+        step.message = format!("{} (only namespace {namespace} was checked)", step.message);
     }
     vec![step]
 }
@@ -326,7 +326,7 @@ fn backend<'f>(cluster: &Cluster<'f>, user: &Subject, backend: &Backend, client:
                 );
                 vec![
                     Step::problem(ALIAS_NOT_ALLOWED, user.clone(), message).with_hint(
-                        "name the Service that it stands for, or use a Service with an EndpointSlice",
+                        "refer directly to the Service that externalName points to, or use a Service with an EndpointSlice",
                     ),
                 ]
             }

@@ -47,12 +47,12 @@ pub(super) fn protocol(route: &Subject, backend: &Backend) -> Option<Step> {
         (true, true) => "HTTP/2 (gRPC) with TLS",
     };
     let message = format!(
-        "the ingress speaks {protocol} to the pods of Service {}, and whether they do is not known",
+        "the ingress uses {protocol} to reach the pods of Service {}; cannot check whether the pods support it",
         backend.service
     );
     Some(
         Step::unexplained(route.clone(), message)
-            .with_hint("if they serve plain HTTP, requests fail: check backend-protocol or appProtocol"),
+            .with_hint("if the pods serve plain HTTP, requests fail: check backend-protocol or appProtocol"),
     )
 }
 
@@ -108,16 +108,16 @@ mod tests {
             unknown: the ingress admits only clients with an address in 198.51.100.0/24
             ok: each client is limited to 5 requests in 1 s
             ok: the rule rewrites the path to /api
-            unknown: the ingress speaks HTTPS to the pods of Service web, and whether they do is not known
-              hint: if they serve plain HTTP, requests fail: check backend-protocol or appProtocol
+            unknown: the ingress uses HTTPS to reach the pods of Service web; cannot check whether the pods support it
+              hint: if the pods serve plain HTTP, requests fail: check backend-protocol or appProtocol
             ok: Service shop/web has 1 ready pod
             ok: pod web-1 listens on port 8080
             ok: Ingress shop/shop is served by the built-in ingress, whose class is the default
             unknown: the ingress admits only clients with an address in 198.51.100.0/24
             ok: each client is limited to 5 requests in 1 s
             ok: the rules rewrite the path to /$2
-            unknown: the ingress speaks HTTPS to the pods of Service web, and whether they do is not known
-              hint: if they serve plain HTTP, requests fail: check backend-protocol or appProtocol
+            unknown: the ingress uses HTTPS to reach the pods of Service web; cannot check whether the pods support it
+              hint: if the pods serve plain HTTP, requests fail: check backend-protocol or appProtocol
             ok: Service shop/web has 1 ready pod
             ok: pod web-1 listens on port 8080
         "#]]

@@ -108,28 +108,28 @@ mod tests {
             ok: the main Service web gets no requests for this URL, so it is not checked
             ok: the canary's Service gone gets all requests
             problem ServiceMissing: Service shop/gone does not exist
-              hint: create it with `kubectl expose`, or use one of: web
+              hint: create the Service with `kubectl expose`, or use one of: web
             ok: Ingress shop/shop, rule /
             ok: the main Service web gets 70% of the requests
             ok: Service shop/web has 1 ready pod
             ok: pod web-1 listens on port 8080
             ok: the canary's Service gone gets 30% of the requests
             problem ServiceMissing: Service shop/gone does not exist
-              hint: create it with `kubectl expose`, or use one of: web
+              hint: create the Service with `kubectl expose`, or use one of: web
             ok: Ingress shop/shop, rule /
             ok: the main Service web gets all requests that do not ask for the canary
             ok: Service shop/web has 1 ready pod
             ok: pod web-1 listens on port 8080
             ok: the canary's Service gone gets only requests with the header beta: always
             problem ServiceMissing: Service shop/gone does not exist
-              hint: create it with `kubectl expose`, or use one of: web
+              hint: create the Service with `kubectl expose`, or use one of: web
             ok: Ingress shop/shop, rule /
             ok: the main Service web gets all requests that do not ask for the canary
             ok: Service shop/web has 1 ready pod
             ok: pod web-1 listens on port 8080
             ok: the canary's Service gone gets only requests with the cookie beta=always
             problem ServiceMissing: Service shop/gone does not exist
-              hint: create it with `kubectl expose`, or use one of: web
+              hint: create the Service with `kubectl expose`, or use one of: web
         "#]]
         .assert_eq(&settings.map(with).concat());
     }

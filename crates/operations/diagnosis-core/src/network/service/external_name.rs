@@ -36,7 +36,9 @@ pub(in crate::network) fn check(
         let full = completed(cluster, service, &name)?;
         let patch = serde_json::json!({"spec": {"externalName": full}}).to_string();
         let fix = Fix::kubectl(&subject.namespace, ["patch", "service", &subject.name, "-p", &patch]);
-        let message = format!("externalName {name} gets no search path, so it must be the full name {full}");
+        let message = format!(
+            "externalName {name} is resolved without search domains, so it must be the full name {full}"
+        );
         Step::problem(INCOMPLETE, subject, message).with_fix([fix])
     };
     // The ingress reads the Service itself, and accepts two forms that DNS does not.
@@ -45,7 +47,7 @@ pub(in crate::network) fn check(
             Client::Ingress | Client::Outside | Client::Unmasked => return None,
             Client::Unknown if is_backend(cluster, service) => {
                 step.verdict = Verdict::Unknown;
-                step.message += "; this matters to pods, but not to its Ingress";
+                step.message += "; this affects pods that use the Service, but not its Ingress";
             }
             Client::Unknown | Client::Pod(_) => {}
         }
@@ -95,7 +97,7 @@ pub(super) fn target<'f>(
     if let Some([name, namespace]) = below_svc(&host).as_deref() {
         return super::missing::find(cluster, &subject, namespace, name);
     }
-    let message = format!("{subject} stands for {host}, which is not checked");
+    let message = format!("{subject} is an alias for {host}, which is not checked");
     Err(Step::unexplained(subject, message).into())
 }
 
@@ -142,7 +144,7 @@ mod tests {
             + &survey(&alias("wbe.shop.svc.cluster.local"));
         expect![[r#"
             ok: db is Service shop/db
-            problem ExternalNameIncomplete: externalName web.shop gets no search path, so it must be the full name web.shop.svc.cluster.local
+            problem ExternalNameIncomplete: externalName web.shop is resolved without search domains, so it must be the full name web.shop.svc.cluster.local
               fix: kubectl -n shop patch service db -p '{"spec":{"externalName":"web.shop.svc.cluster.local"}}'
             problem ExternalNameIsAddress: externalName must be a DNS name, and 192.0.2.7 is an address
               hint: use a Service without a selector, and an EndpointSlice with that address
@@ -167,11 +169,11 @@ mod tests {
         let answer = ask(80) + &ask(8080);
         expect![[r#"
             ok: Ingress shop/shop, default backend, since no rule matches
-            ok: Service shop/db stands for web.shop.svc, where the ingress uses port 80
+            ok: Service shop/db is an alias for web.shop.svc, where the ingress uses port 80
             ok: Service shop/web has 1 ready pod
             ok: pod web-1 listens on port 8080
             ok: Ingress shop/shop, default backend, since no rule matches
-            ok: Service shop/db stands for web.shop.svc, where the ingress uses port 8080
+            ok: Service shop/db is an alias for web.shop.svc, where the ingress uses port 8080
             problem ServicePortMissing: Service shop/web has no TCP port 8080
               hint: 8080 is the targetPort, which only the pods have: use port 80
         "#]]

@@ -36,10 +36,11 @@ pub(in crate::network) fn find<'f>(
             format!("namespace {other} has a Service {name}, whose DNS name is {name}.{other}")
         }
         (None, None) if names.is_empty() => {
-            "create it with `kubectl expose`; pods and Deployments have no DNS name of their own".to_owned()
+            "create the Service with `kubectl expose`; pods and Deployments have no DNS name of their own"
+                .to_owned()
         }
         (None, None) => {
-            format!("create it with `kubectl expose`, or use one of: {}", first_of(names, 10))
+            format!("create the Service with `kubectl expose`, or use one of: {}", first_of(names, 10))
         }
     };
     Err(step.with_hint(hint).into())

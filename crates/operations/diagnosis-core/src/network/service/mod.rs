@@ -68,7 +68,7 @@ pub(super) fn follow_alias<'f>(
     let mut steps = Vec::new();
     for _ in 0..external_name::ALIASES_MAX {
         let subject = subject_of(&Resource::SERVICES, alias);
-        let mut message = format!("{subject} stands for {}", alias.spec().external_name());
+        let mut message = format!("{subject} is an alias for {}", alias.spec().external_name());
         if let Some(backend) = &mut backend {
             let Some((_, number)) = endpoints::<EndpointSlice>(alias, &[], backend).external else {
                 steps.push(port_missing(subject, alias, &backend.port));
@@ -242,7 +242,7 @@ pub(super) fn socket(cluster: &Cluster<'_>, target: &Target<'_>) -> Step {
     if target.may_be_redirected() {
         return Step::unexplained(
             target.subject(),
-            format!("no socket shows port {}, but the pod may redirect connections", target.number),
+            format!("no socket listens on port {}, but the pod may redirect connections", target.number),
         );
     }
     listens_on_loopback::check(target, sockets)

@@ -32,7 +32,10 @@ pub(super) fn step(cluster: &Cluster<'_>, service: &Service, pods: &[&Pod], clie
             joined(pod.metadata().labels().iter().map(|(key, value)| format!("{key}={value}")))
         )
     });
-    Step::problem(CAUSE, subject, message).with_details(closest).with_hint("a Service selects the pods of its own namespace that have all its labels; compare it with the pod template's labels, not the Deployment's")
+    Step::problem(CAUSE, subject, message).with_details(closest).with_hint(
+        "a Service selects pods in its own namespace that have every label of its selector; compare the \
+     selector with the pod template's labels, not the Deployment's",
+    )
 }
 
 #[cfg(test)]
@@ -47,7 +50,7 @@ mod tests {
         expect![[r#"
             problem NoPods: no pod in namespace shop has the labels app=web, tier=front
               | pod web-1 has app=web
-              hint: a Service selects the pods of its own namespace that have all its labels; compare it with the pod template's labels, not the Deployment's
+              hint: a Service selects pods in its own namespace that have every label of its selector; compare the selector with the pod template's labels, not the Deployment's
         "#]].assert_eq(&ask_service(&changed([
             json!({"kind": "Service", "spec": {"selector": {"tier": "front"}}}),
         ])));

@@ -31,7 +31,7 @@ pub(in crate::network) fn port_missing(user: Subject, service: &Service, wanted:
             format!("{wanted} is the targetPort, which only the pods have: use port {}", port.port())
         }
         None if !ports.is_empty() && !ports.iter().any(|port| is_tcp(&port)) => format!(
-            "it has only {}: set the protocol to TCP, or add a TCP port",
+            "the Service has only {}: set the protocol to TCP, or add a TCP port",
             joined(ports.iter().map(describe))
         ),
         None => format!("use one of its ports: {}", joined(ports.iter().filter(is_tcp).map(describe))),
@@ -69,7 +69,7 @@ mod tests {
         expect![[r#"
             ok: Ingress shop/shop, rule /
             problem ServicePortMissing: Service shop/web has no TCP port 80
-              hint: it has only 80/UDP: set the protocol to TCP, or add a TCP port
+              hint: the Service has only 80/UDP: set the protocol to TCP, or add a TCP port
         "#]]
         .assert_eq(&answer);
     }

@@ -46,7 +46,7 @@ pub(super) fn step(cluster: &Cluster<'_>, target: &Target<'_>, sockets: &[Socket
         }
         let place = if target.pod.spec().host_network() { "elsewhere or not at all" } else { "on no port" };
         return Step::problem(CAUSE, target.subject(), format!("{start} {place}"))
-            .with_hint("containerPort opens nothing: check the container's command and its log");
+            .with_hint("containerPort does not open a port: check the container's command and its log");
     }
     let step = Step::problem(CAUSE, target.subject(), format!("{start} on {}", joined(&open)));
     let fix = target.via.filter(|_| open.len() == 1).and_then(|(service, port)| {

@@ -21,7 +21,7 @@ pub(in crate::workloads) fn check(case: &Case) -> Option<Step> {
             patch["requests"] = json!({"memory": meant(request)});
         }
         let message = format!(
-            "container {} has a memory limit of {limit}, which counts bytes, with m for thousandths",
+            "container {} has a memory limit of {limit}, which is in bytes (the suffix m means thousandths of a byte)",
             container.name()
         );
         let step = case.problem("MemoryUnit", message, format!("write the unit, as in {}", meant(limit)));
@@ -52,7 +52,7 @@ mod tests {
         pod["metadata"]["ownerReferences"] = owned("ReplicaSet", "site-1");
         let answer = survey([pod, set, owner]);
         expect![[r#"
-            problem MemoryUnit: container app has a memory limit of 512m, which counts bytes, with m for thousandths
+            problem MemoryUnit: container app has a memory limit of 512m, which is in bytes (the suffix m means thousandths of a byte)
               fix: kubectl -n shop patch deployment site -p '{"spec":{"template":{"spec":{"containers":[{"name":"app","resources":{"limits":{"memory":"512Mi"}}}]}}}}'
         "#]].assert_eq(&answer);
     }

@@ -22,7 +22,11 @@ pub(super) fn check(case: &Case) -> Option<Step> {
                 return wrong_architecture::check(case, waiting.message(), &message)
                     .or_else(|| runs_as_root::check(case, &member, waiting.message()))
                     .or_else(|| {
-                        Some(case.problem("ContainerNotCreated", message, "correct that in the pod's spec"))
+                        Some(case.problem(
+                            "ContainerNotCreated",
+                            message,
+                            "correct the reported error in the pod's spec",
+                        ))
                     });
             }
         }

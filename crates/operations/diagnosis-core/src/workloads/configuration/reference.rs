@@ -125,7 +125,7 @@ mod tests {
         .forbidding(Resource::SECRETS));
         expect![[r#"
             problem ContainerNotCreated: container app cannot be started: secret "db" not found
-              hint: correct that in the pod's spec; to change the pod, delete it and create it again
+              hint: correct the reported error in the pod's spec; to change the pod, delete it and create it again
         "#]]
         .assert_eq(&answer);
     }

@@ -8,6 +8,6 @@ pub(super) fn explain(case: &Case, reported: &str) -> Step {
     case.problem(
         "SandboxFailed",
         format!("the pod's sandbox cannot be created: {}", quote(reported)),
-        "unless that names a field of the pod, run `isopod status` on the node",
+        "if the error names no field of the pod, run `isopod status` on the node",
     )
 }

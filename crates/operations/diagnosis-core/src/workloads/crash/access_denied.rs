@@ -49,7 +49,9 @@ pub(in crate::workloads) fn check(case: &Case, log: &[String]) -> Option<Step> {
             return is_ready.then(|| {
                 Step::unexplained(
                     case.owner.clone(),
-                    format!("by the pod's log, {message}; whether that is still so is not known"),
+                    format!(
+                        "according to the pod's log, {message}; cannot check whether that is still the case"
+                    ),
                 )
             });
         }

@@ -46,7 +46,7 @@ fn shared_port(case: &Case, member: &Member) -> Option<Step> {
     Some(case.problem(
         "ContainerPortTaken",
         message,
-        "the containers of a pod share their ports: give each program its own",
+        "the containers of a pod share their ports: give each program a different port",
     ))
 }
 
@@ -73,7 +73,7 @@ pub(super) fn sub_path(case: &Case, member: &Member) -> Option<Step> {
             return None;
         }
         let message = format!(
-            "{member} fails, and its `subPath` {path} is no key of {} {name}{}",
+            "{member} fails, and its `subPath` {path} is not a key of {} {name}{}",
             resource.kind,
             suggestion(path, keys)
         );

@@ -33,7 +33,11 @@ pub(super) fn check(case: &Case, member: &Member, reason: &str, message: &str) -
             format!("{program:?} is not executable"),
             "make the file executable; a mounted script needs `defaultMode: 0755`",
         ),
-        _ => ("ContainerNotCreated", "the runtime refuses it".to_owned(), "correct that in the pod's spec"),
+        _ => (
+            "ContainerNotCreated",
+            "the container runtime reported an error".to_owned(),
+            "correct the reported error in the pod's spec",
+        ),
     };
     Some(
         case.problem(cause, format!("{member} cannot be started: {text}"), hint)

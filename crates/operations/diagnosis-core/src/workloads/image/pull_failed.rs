@@ -12,7 +12,7 @@ pub(super) fn explain(case: &Case, image: &str, message: &str) -> Step {
         (
             "WrongArchitecture",
             "is not built for the node's architecture",
-            "build the image for this architecture too, or select a node of the image's",
+            "build the image for this architecture too, or select a node with the image's architecture",
         )
     } else if has(&["toomanyrequests", "too many requests", " 429 ", ": 429"]) {
         (
@@ -41,7 +41,7 @@ pub(super) fn explain(case: &Case, image: &str, message: &str) -> Step {
         (
             "RegistryNotTrusted",
             "is on a registry that the node does not trust",
-            "configure the registry's CA or its plain HTTP on the nodes",
+            "on the nodes, configure the registry's CA, or allow plain HTTP for the registry",
         )
     } else if has(&[
         "failed to connect",

@@ -21,7 +21,7 @@ pub(in crate::workloads) fn check(case: &Case) -> Option<Step> {
             "PodFailed",
             format!("the node ended the pod ({reason}): {message}"),
             super::rejected::advice(status.message(), case.pod.spec().node_name(), Some(case))
-                .unwrap_or_else(|| "remove that reason, and create the pod again".to_owned()),
+                .unwrap_or_else(|| "fix the reported cause, and create the pod again".to_owned()),
         ),
     })
 }

@@ -19,7 +19,9 @@ pub(in crate::workloads) fn advice(message: &str, node: &str, case: Option<&Case
         "NodePorts" => match case.and_then(old_holder) {
             Some(old) => format!("the old pod {old} holds the host port on {node}: {REPLACE_FIRST}"),
             None => {
-                format!("end the pod that holds the host port on {node}, or change `hostPort` or `nodeName`")
+                format!(
+                    "delete the pod that holds the host port on {node}, or change `hostPort` or `nodeName`"
+                )
             }
         },
         "NodeAffinity" => {

@@ -29,7 +29,11 @@ pub(super) fn not_open(case: &Case, member: &Member, failure: &Failure, port: i6
     case.problem(
         if kind == "readiness" { "ReadinessProbeFails" } else { "KilledByProbe" },
         format!("the {kind} probe of {member} fails: port {port} is not open yet, only {open}"),
-        format!("if the program opens port {port} later, give it {}; if it never does, check its log and the probe's port", startup_probe(member)),
+        format!(
+            "if the program opens port {port} later, give it {}; if the port never opens, check the \
+         program's log and the probe's port",
+            startup_probe(member)
+        ),
     )
     .with_details(tail(case.log(member, kind != "readiness")))
 }

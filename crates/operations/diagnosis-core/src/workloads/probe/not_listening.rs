@@ -53,7 +53,7 @@ pub(super) fn check(case: &Case, member: &Member, failure: &Failure) -> Option<S
     let named = member.spec.ports().iter().find(|one| one.container_port() == port && !one.name().is_empty());
     let step = case.problem(
         "ProbeWrongPort",
-        format!("the {kind} probe of {member} asks port {port}, but the pod listens on {ports}"),
+        format!("the {kind} probe of {member} uses port {port}, but the pod listens on {ports}"),
         match named {
             Some(one) => format!("correct the `containerPort` of the port named {}", one.name()),
             None => "correct the probe's port".to_owned(),
@@ -99,7 +99,7 @@ fn unnamed(case: &Case, member: &Member, kind: &str, name: &str) -> Step {
     case.problem(
         "ProbeWrongPort",
         format!(
-            "the {kind} probe of {member} asks the port named {name}, but the container declares {declared}"
+            "the {kind} probe of {member} uses the port named {name}, but the container declares {declared}"
         ),
         "use a declared name or a number in the probe",
     )
@@ -183,7 +183,7 @@ mod tests {
             })
             .concat();
         expect![[r#"
-            problem ProbeWrongPort: the readiness probe of container app asks port 80, but the pod listens on 8080
+            problem ProbeWrongPort: the readiness probe of container app uses port 80, but the pod listens on 8080
               hint: correct the probe's port; to change the pod, delete it and create it again
             problem ProbeLoopbackOnly: container app listens only on 127.0.0.1:80, which its readiness probe cannot reach
               hint: make the program listen on 0.0.0.0

@@ -26,7 +26,7 @@ pub(super) fn explain(case: &Case) -> Step {
         return scheduler_absent::explain(case);
     };
     if !case.pod.status().nominated_node_name().is_empty() {
-        return case.waiting("Starting", "the pod waits for pods of a lower priority to end");
+        return case.waiting("Starting", "the pod waits for preempted lower-priority pods to terminate");
     }
     // What follows the first sentence is about preemption.
     let message = refusal.message().split(". ").next().unwrap_or_default();

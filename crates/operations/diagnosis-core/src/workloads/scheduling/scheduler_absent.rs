@@ -6,7 +6,7 @@ use crate::workloads::case::Case;
 pub(super) fn explain(case: &Case) -> Step {
     let scheduler = case.pod.spec().scheduler_name();
     let patience = if scheduler == "default-scheduler" { 300 } else { 15 };
-    let message = format!("the scheduler {scheduler} has not looked at the pod");
+    let message = format!("the scheduler {scheduler} has not tried to schedule the pod");
     match case.scope.age(case.pod.metadata().creation_timestamp()) > patience {
         true => case.problem(
             "SchedulerAbsent",

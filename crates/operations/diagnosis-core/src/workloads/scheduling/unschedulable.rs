@@ -12,7 +12,7 @@ pub(super) fn constraint(case: &Case, message: &str) -> Option<Step> {
         (
             "free ports",
             "HostPortTaken",
-            "another pod has the pod's host port on every node that fits",
+            "on every node that fits, another pod already uses this pod's host port",
             "remove `hostPort` and use a Service, or run one replica for each node",
         ),
         (
@@ -36,7 +36,7 @@ pub(super) fn constraint(case: &Case, message: &str) -> Option<Step> {
         (
             "Too many pods",
             "TooManyPods",
-            "every node that fits runs its maximum of pods",
+            "every node that fits already runs its maximum number of pods",
             "remove pods, or add a node",
         ),
     ]
@@ -49,7 +49,7 @@ pub(super) fn constraint(case: &Case, message: &str) -> Option<Step> {
             && case.scope.age(pod.metadata().deletion_timestamp()) <= 0
             && case.scope.owner(pod) == case.owner
     }) {
-        return Some(case.waiting("Starting", "the pod waits for its predecessor to end"));
+        return Some(case.waiting("Starting", "the pod waits for the pod that it replaces to terminate"));
     }
     let step = case.problem(cause, text, hint);
     Some(match mark {
@@ -75,7 +75,7 @@ mod tests {
         let answer =
             survey([unscheduled(json!({}), "1 node(s) didn't have free ports for the requested pod ports")]);
         expect![[r#"
-            problem HostPortTaken: another pod has the pod's host port on every node that fits
+            problem HostPortTaken: on every node that fits, another pod already uses this pod's host port
               hint: remove `hostPort` and use a Service, or run one replica for each node
         "#]]
         .assert_eq(&answer);

@@ -102,7 +102,7 @@ fn explain(scope: &Scope, subject: &Subject, object: &Value, wait: &Wait) -> Ste
         Some(_) if is_evicted => ("was rejected by its node", "free that resource on the node"),
         Some(_) => (
             "was rejected by its node",
-            specific.as_deref().unwrap_or("correct that in the pod template, or on the node"),
+            specific.as_deref().unwrap_or("correct the reported cause in the pod template, or on the node"),
         ),
         None if is_evicted => {
             ("was evicted", "raise the pod's requests and limits for that resource, or free it on the node")
@@ -117,7 +117,7 @@ fn explain(scope: &Scope, subject: &Subject, object: &Value, wait: &Wait) -> Ste
         None if reason.starts_with("PodGC") => {
             ("was removed", "correct or remove `nodeName` in the pod template, or bring the node back")
         }
-        None => ("has ended", "remove that reason"),
+        None => ("has ended", "fix the reported cause"),
     };
     let reason = quote(rejection.unwrap_or(reason));
     let message = format!(
@@ -125,12 +125,15 @@ fn explain(scope: &Scope, subject: &Subject, object: &Value, wait: &Wait) -> Ste
     );
     let retry = match pod.filter(|pod| !pod.metadata().deletion_timestamp().is_set()) {
         Some(_) => {
-            format!("fixing the node, a new template or `kubectl -n {} delete pod {name}`", subject.namespace)
+            format!(
+                "fixing the node, changing the pod template or running `kubectl -n {} delete pod {name}`",
+                subject.namespace
+            )
         }
-        None => "fixing the node or a new template".to_owned(),
+        None => "fixing the node or changing the pod template".to_owned(),
     };
     let step = Step::problem(BACK_OFF, subject.clone(), message)
-        .with_hint(format!("{advice}; {retry} ends the wait"));
+        .with_hint(format!("{advice}; {retry} ends the back-off"));
     match &case {
         Some(case) => revision::offering_undo(case, step),
         None => step,
@@ -196,7 +199,7 @@ mod tests {
             let failed = pod(kind, "Failed", "SysctlForbidden");
             expect![[r#"
                 problem ReplacementBackOff: pods end at once, and are replaced after a back-off of 64s: pod web-0 was rejected by its node: forbidden sysctl
-                  hint: correct that in the pod template, or on the node; fixing the node, a new template or `kubectl -n shop delete pod web-0` ends the wait
+                  hint: correct the reported cause in the pod template, or on the node; fixing the node, changing the pod template or running `kubectl -n shop delete pod web-0` ends the back-off
             "#]]
             .assert_eq(&survey([workload(kind, status), failed, back_off("web", REJECTED)]));
         }
@@ -205,7 +208,7 @@ mod tests {
     #[test]
     fn advice_for_a_rejection_names_the_node() {
         for (reason, advice) in [
-            ("Predicate NodePorts failed: x", "end the pod that holds the host port on node n1"),
+            ("Predicate NodePorts failed: x", "delete the pod that holds the host port on node n1"),
             ("Predicate NodeAffinity failed: x", "label node n1"),
             ("Predicate TaintToleration failed: x", "remove the `NoExecute` taint of node n1"),
             ("Node didn't have enough resource: cpu, x", "lower the request of cpu, free it on node n1"),
@@ -221,7 +224,7 @@ mod tests {
     fn host_port_of_an_old_pod_on_the_same_node_needs_another_strategy() {
         for (node, advice) in [
             ("n1", "web-1 holds the host port on node n1: set `maxSurge: 0"),
-            ("n2", "end the pod that holds the host port on node n2"),
+            ("n2", "delete the pod that holds the host port on node n2"),
         ] {
             let mut old = ready(json!({}));
             old["spec"]["containers"][0]["ports"] = json!([{"hostPort": 80}]);
@@ -238,7 +241,7 @@ mod tests {
         let (set, failed) = (workload("ReplicaSet", json!({})), pod("ReplicaSet", "Failed", "Evicted"));
         expect![[r#"
             problem ReplacementBackOff: pods end at once, and are replaced after a back-off of 64s: pod web-0 was evicted: Low on memory
-              hint: raise the pod's requests and limits for that resource, or free it on the node; fixing the node, a new template or `kubectl -n shop delete pod web-0` ends the wait
+              hint: raise the pod's requests and limits for that resource, or free it on the node; fixing the node, changing the pod template or running `kubectl -n shop delete pod web-0` ends the back-off
         "#]]
         .assert_eq(&survey([set, failed, back_off("web", "Low on memory.")]));
     }
@@ -251,7 +254,7 @@ mod tests {
         expect![[r#"
             ok: Deployment shop/web exists
             problem ReplacementBackOff: pods end at once, and are replaced after a back-off of 64s: pod web-0 was evicted: Taint manager: deleting due to NoExecute taint
-              hint: add a toleration to the pod template, correct or remove its `nodeName`, or remove the taint; fixing the node or a new template ends the wait
+              hint: add a toleration to the pod template, correct or remove its `nodeName`, or remove the taint; fixing the node or changing the pod template ends the back-off
         "#]]
         .assert_eq(&answer);
         assert_eq!(survey(objects), answer.split_once('\n').unwrap().1);

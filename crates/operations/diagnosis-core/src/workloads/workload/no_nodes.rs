@@ -24,7 +24,7 @@ pub(super) fn check(scope: &Scope, subject: &Subject, set: &DaemonSet) -> Option
     else {
         return Some(idle("its selector, affinity and tolerations match no node".to_owned()));
     };
-    let message = format!("it runs nowhere: no node has the label {key}={value}");
+    let message = format!("the DaemonSet runs on no node: no node has the label {key}={value}");
     let Some(near) = nearest(value, labels().filter(|label| label.0 == key).map(|label| label.1)) else {
         return Some(idle(message));
     };

@@ -48,7 +48,7 @@ pub(super) fn check(scope: &Scope, subject: &Subject, set: &StatefulSet, steps: 
     step.pods = vec![name.clone()];
     let step = step.with_details([old.message.clone()].into_iter().chain(old.details.iter().cloned()));
     Some(step.with_hint(format!(
-        "if the new template corrects it, run `kubectl -n {} delete pod {name}`",
+        "if the new template fixes the failure, run `kubectl -n {} delete pod {name}`",
         subject.namespace
     )))
 }

@@ -46,7 +46,7 @@ pub(super) fn check(scope: &Scope, subject: &Subject, object: &Value) -> Option<
         ("denied", "AdmissionDenied", "change the pod so that the policy allows it"),
         ("no PriorityClass", "PriorityClassNotFound", "correct `priorityClassName`, or create the class"),
         ("RuntimeClass", "RuntimeClassNotFound", "correct `runtimeClassName`, or create the class"),
-        ("", "PodsRefused", "correct that in the pod template"),
+        ("", "PodsRefused", "correct the reported error in the pod template"),
     ]
     .into_iter()
     .find(|(mark, ..)| message.contains(mark))?;
@@ -71,7 +71,7 @@ pub(super) fn check(scope: &Scope, subject: &Subject, object: &Value) -> Option<
     // The message has the numbers of a quota or LimitRange that may have changed since.
     let step = problem(cause, format!("the last attempt to create a pod was refused: {}", quote(reason)));
     Some(step.with_hint(format!(
-        "{hint}; the controller retries with a back-off, and this refusal shows until then"
+        "{hint}; the controller retries with a back-off, so this error remains until the next attempt"
     )))
 }
 
@@ -124,7 +124,7 @@ mod tests {
             .concat();
         expect![[r#"
             problem QuotaExceeded: the last attempt to create a pod was refused: exceeded quota: small
-              hint: lower the requests or the replicas, or raise the ResourceQuota; the controller retries with a back-off, and this refusal shows until then
+              hint: lower the requests or the replicas, or raise the ResourceQuota; the controller retries with a back-off, so this error remains until the next attempt
             problem ServiceAccountNotFound: ServiceAccount robot does not exist
               fix: kubectl -n shop create serviceaccount robot
         "#]]

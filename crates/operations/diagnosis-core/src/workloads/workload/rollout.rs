@@ -21,7 +21,7 @@ pub(super) fn check(scope: &Scope, subject: &Subject, object: &Value, steps: &[S
             subject.clone(),
             format!("the rollout is past its deadline: {}", quote(stalled.message())),
         )
-        .with_hint("look at the new pods, or go back with `kubectl rollout undo`"),
+        .with_hint("check the new pods, or roll back with `kubectl rollout undo`"),
     )
 }
 
@@ -42,7 +42,7 @@ mod tests {
         )]);
         expect![[r#"
             problem RolloutStuck: the rollout is past its deadline: timed out
-              hint: look at the new pods, or go back with `kubectl rollout undo`
+              hint: check the new pods, or roll back with `kubectl rollout undo`
         "#]]
         .assert_eq(&answer);
     }

@@ -16,7 +16,7 @@ pub(in crate::workloads) fn check(scope: &Scope, subject: &Subject, object: &Val
     let (reason, hint, patience) = match (metadata.finalizers().first(), remaining) {
         (_, Some(remaining)) => (
             quote(remaining.message()),
-            "run `isopod why` in the namespace, and repair the controller or API that is named",
+            "run `isopod why` in the namespace, and repair the controller or API that the message names",
             120,
         ),
         (Some("kubernetes.io/pvc-protection"), _) => {
@@ -24,7 +24,7 @@ pub(in crate::workloads) fn check(scope: &Scope, subject: &Subject, object: &Val
         }
         (Some(finalizer @ ("foregroundDeletion" | "orphan" | "batch.kubernetes.io/job-tracking")), _) => (
             format!("it waits for the finalizer {finalizer}"),
-            "look at the objects that it owns or belongs to",
+            "check the object's dependents and owners",
             600,
         ),
         (Some(finalizer), _) => (

@@ -331,7 +331,9 @@ impl Snapshots {
             (Err(_), Some(class)) if !class.is_own() => return Ok(()),
             (Err(unbound), _) => return Err(unbound),
         };
-        let none = || Failure(format!("it needs a VolumeSnapshotClass with the driver {LOCAL_PROVISIONER}"));
+        let none = || {
+            Failure(format!("the snapshot needs a VolumeSnapshotClass with the driver {LOCAL_PROVISIONER}"))
+        };
         let class = class.filter(Class::is_own).ok_or_else(none)?;
         let handle = format!("{}/{}", node_of(&self.volumes.nodes, &volume)?, volume.metadata().name());
         let spec = json!({

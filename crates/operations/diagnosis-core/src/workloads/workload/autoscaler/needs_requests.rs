@@ -27,7 +27,7 @@ pub(super) fn check(
         Some((name, lacking?))
     })?;
     let message = format!(
-        "it scales by a share of the {name} request, but container {} of {} has none",
+        "the HPA scales on {name} utilization, which needs a request, but container {} of {} has none",
         container.name(),
         scaler.spec().scale_target_ref().name()
     );

@@ -16,7 +16,7 @@ pub(super) fn explain(
 ) -> Step {
     let message = match absent_from {
         Some(resource) => format!("its target {}", absent(scope.facts, resource, &subject.namespace, target)),
-        None => format!("it cannot read its target: {}", quote(failure.message())),
+        None => format!("the HPA cannot read its target: {}", quote(failure.message())),
     };
     Step::problem(Cause::new("AutoscalerTargetNotFound"), subject.clone(), message)
         .with_hint("correct `scaleTargetRef`")

@@ -7,11 +7,11 @@ use crate::workloads::text::quote;
 use crate::{Cause, Step, Subject};
 
 pub(super) fn explain(scope: &Scope, subject: &Subject, failure: &Condition) -> Step {
-    let message = format!("it has no metrics: {}", quote(failure.message()));
+    let message = format!("the HPA has no metrics: {}", quote(failure.message()));
     // The first samples of new pods take a while.
     if scope.age(failure.last_transition_time()) < 300 {
         return Step::waiting(Cause::new("Starting"), subject.clone(), message);
     }
     Step::problem(Cause::new("AutoscalerWithoutMetrics"), subject.clone(), message)
-        .with_hint("check that the pods are ready, and that something serves the metric")
+        .with_hint("check that the pods are ready, and that a metrics API serves the metric")
 }
