@@ -150,7 +150,7 @@ fn beside_restic() -> Result<()> {
             let row = row.column("Speed-up", theirs[0] / ours[0], Unit::Times).at_least(1.0);
             let row = row.column("Memory", ours[1], Unit::Mebibytes).at_most(theirs[1].round());
             let row = row.column("restic's memory", theirs[1], Unit::Mebibytes);
-            row.column("Time relative to a tenth", ours[0] / small[0], Unit::Times).at_most(10.0).report();
+            row.column("Time for ten times the data", ours[0] / small[0], Unit::Times).at_most(10.0).report();
         }
     }
     Ok(())

@@ -69,3 +69,29 @@ fn doc_pages_referenced_in_code_exist() {
         missing.map(|name| format!("names {name}.md, which does not exist"))
     });
 }
+
+/// A task page is one with the heading "Steps". Words are counted as by `wc -w`.
+fn task_page_problem(text: &str) -> Option<String> {
+    let (_, steps) = text.split_once("\n## Steps\n")?;
+    let words = text.split_whitespace().count();
+    if words > 1_200 {
+        return Some(format!("a task page has at most 1,200 words, and this one has {words}"));
+    }
+    let mut lines = prose(steps).take_while(|line| !line.starts_with("## "));
+    (!lines.any(|line| line.starts_with("1. "))).then(|| "the steps are not numbered".to_owned())
+}
+
+#[test]
+fn task_pages_are_short_and_have_numbered_steps() {
+    assert_eq!(task_page_problem("# Task\n## Steps\n\n1. Run it.\n"), None);
+    assert!(task_page_problem("# Task\n## Steps\n\nRun it.\n## Next steps\n1. Read.\n").is_some());
+    assert!(task_page_problem(&format!("# Task\n## Steps\n1. {}", "word ".repeat(1_200))).is_some());
+    check("md", |_, text| task_page_problem(text));
+}
+
+#[test]
+fn readme_has_at_most_700_words() {
+    let words =
+        std::fs::read_to_string(root().join("README.md")).expect("README.md").split_whitespace().count();
+    assert!(words <= 700, "the README has {words} words");
+}
