@@ -13,7 +13,7 @@ fn restic_checks_a_backup_of_a_cluster_and_restores_its_volume() -> Result<()> {
     let it = Fixture::new()?;
     it.fill("shop", "db", None)?;
     it.must("backup create --repository repository --passphrase-file passphrase")?;
-    let [commands] = page::commands("backup-restore.md", "Get files out with restic")?;
+    let [commands] = page::commands("restore-reference.md", "Get files out with restic")?;
     let volume = std::fs::read_dir(it.cluster.data_dir().join("kubelet/local-volumes"))?.flatten();
     let volume =
         volume.map(|entry| entry.path()).find(|path| path.join("twin").exists()).context("no volume")?;

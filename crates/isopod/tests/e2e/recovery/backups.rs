@@ -49,7 +49,7 @@ fn another_server_continues_the_schedule_and_a_restore_spreads_the_volumes_and_p
         Machine::boot(&mut lan, "other-2")?,
         Machine::boot(&mut lan, "other-3")?,
     ];
-    let [restore, volumes] = page::commands("backup-restore.md", "Restore onto several nodes")?;
+    let [_list, restore, volumes, resume, _verify] = page::commands("restore-several-nodes.md", "Steps")?;
     let [restore, volumes] = [restore, volumes]
         .map(|commands| commands.replace("/mnt/backups", &repository).replace("NAME", &name));
     let said = run_with_image(
@@ -70,7 +70,7 @@ fn another_server_continues_the_schedule_and_a_restore_spreads_the_volumes_and_p
         *node = until("the pod is scheduled", TIMEOUT, || new[0].last_line(&find))?;
     }
     // An old server may have been stopped with a lock.
-    new[0].run("isopod backup schedule --resume; isopod backup unlock")?;
+    new[0].run(&format!("{resume}isopod backup unlock"))?;
     until("the schedule continues", TIMEOUT, || new[0].run("isopod backup schedule | grep -q 'last made'"))?;
     database.verify("a restore onto several nodes", &[&new[0], &new[1], &new[2]])?;
     new[0].run(STATUS).map(drop)

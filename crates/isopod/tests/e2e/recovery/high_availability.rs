@@ -1,8 +1,8 @@
 //! The procedures for three servers with a virtual IP, and an agent.
 
-use super::{Database, IMPORT, Machine, STATUS, TIMEOUT, copy_volumes, join_agent, page, run_with_image};
+use super::{Database, IMPORT, Machine, STATUS, TIMEOUT, join_agent, page, run_with_image};
 use crate::sandbox;
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use isopod_testkit::{Lan, until};
 
 const VIP: &str = "192.168.77.100";
@@ -41,9 +41,10 @@ fn a_restore_and_a_recovery_from_quorum_loss_keep_every_servers_volumes() -> Res
     let mut lan = Lan::new()?;
     let ([first, second, third, agent], database) = cluster(&mut lan)?;
     let name = first.last_line("isopod snapshot save")?;
-    let [stop, restore, rejoin] = page::commands("backup-restore.md", "Restore an HA cluster")?;
+    let [stop, restore, create_token, rejoin, _verify] = page::commands("restore-ha-snapshot.md", "Steps")?;
     [&first, &second, &third].iter().try_for_each(|server| server.run(&stop).map(drop))?;
-    let token = first.last_line(&restore.replace("NAME", &name))?;
+    first.run(&restore.replace("NAME", &name))?;
+    let token = first.last_line(&create_token)?;
     for server in [&second, &third] {
         server.run(&page::joining(&rejoin, &first.url(), &token))?;
     }
@@ -52,9 +53,10 @@ fn a_restore_and_a_recovery_from_quorum_loss_keep_every_servers_volumes() -> Res
 
     // Two servers lose their network, and come back with their old store when the third has been rebuilt.
     [&first, &second].iter().try_for_each(|server| lan.set_connected(&server.host, false))?;
-    let [save, restore, rejoin] = page::commands("high-availability.md", "Recover from quorum loss")?;
+    let [save, restore, create_token, rejoin, _verify] = page::commands("recover-quorum.md", "Steps")?;
     let name = third.last_line(&save)?;
-    let token = third.last_line(&restore.replace("NAME", &name))?;
+    third.run(&restore.replace("NAME", &name))?;
+    let token = third.last_line(&create_token)?;
     for server in [&first, &second] {
         lan.set_connected(&server.host, true)?;
         server.run(&page::joining(&rejoin, &third.url(), &token))?;
@@ -66,23 +68,35 @@ fn a_restore_and_a_recovery_from_quorum_loss_keep_every_servers_volumes() -> Res
 #[test]
 fn servers_are_rejoined_and_replaced_with_their_volumes() -> Result<()> {
     sandbox!();
-    let mut lan = Lan::new()?;
+    let (mut lan, shelf) = (Lan::new()?, tempfile::tempdir()?);
     let ([first, second, third, agent], database) = cluster(&mut lan)?;
-    let [rejoin] = page::commands("high-availability.md", "Rejoin a server")?;
-    let token = first.last_line("isopod token create")?;
+    let [create_token, rejoin, _verify] = page::commands("rejoin-server.md", "Steps")?;
+    let token = first.last_line(&create_token)?;
     let refused = second.try_run(&page::joining(&rejoin, &second.url(), &token))?;
     ensure!(!refused.ok && refused.err.contains("this server itself"), "{refused:?}");
     second.run("isopod down; rm -r /var/lib/isopod/etcd")?;
     second.run(&page::joining(&rejoin, &format!("https://{VIP}:6443"), &token))?;
     database.verify("a rejoin", &[&first, &second, &third, &agent])?;
 
+    let repository = shelf.path().join("repository").display().to_string();
+    let as_here = |commands: &str| commands.replace("/mnt/backups", &repository);
+    let [passphrase, create, _schedule, _verify] = page::commands("back-up-cluster.md", "Steps")?;
+    let said = first.run(&as_here(&[passphrase, create].concat()))?;
+    ensure!(said.contains("has 4 of 4 volumes"), "{said}");
+
     let new = Machine::boot(&mut lan, "replacement")?;
-    copy_volumes(&third, &new)?;
     lan.set_connected(&third.host, false)?;
     drop(third);
-    let [remove, join] = page::commands("high-availability.md", "Replace a failed machine")?;
-    let token = until("the member is removed", TIMEOUT, || first.last_line(&remove))?;
+    let [remove, create_token, join, list, restore, _verify] = page::commands("replace-machine.md", "Steps")?;
+    until("the member is removed", TIMEOUT, || first.run(&remove))?;
+    let token = until("a token is created", TIMEOUT, || first.last_line(&create_token))?;
     run_with_image(&new, &page::joining(&join, &first.url(), &token))?;
+    let newest = first.last_line(&as_here(&list))?;
+    let name = newest.split_whitespace().next().context("no backup is listed")?;
+    let said = first.run(&as_here(&restore.replace("NAME", name)))?;
+    // The volumes of the other nodes are left alone.
+    let claim = database.claim_on("node-3")?;
+    ensure!(said.lines().count() == 1 && said.starts_with(&claim) && said.contains(" on node-3"), "{said}");
     database.verify("a replacement", &[&first, &second, &new, &agent])?;
 
     // It was started without the virtual IP, and says so.

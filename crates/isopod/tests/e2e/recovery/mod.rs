@@ -107,12 +107,3 @@ fn run_with_image(machine: &Machine, commands: &str) -> Result<String> {
     let (before, after) = commands.rsplit_once("isopod up").context("the procedure does not start isopod")?;
     machine.run(&format!("{before}{IMPORT}\nisopod up{after}"))
 }
-
-/// Archives a machine's volumes as the manual says, and copies the archive to another.
-fn copy_volumes(from: &Machine, to: &Machine) -> Result<()> {
-    const ARCHIVE: &str = "isopod-volumes.tar.gz";
-    let [archive] = page::commands("backup-restore.md", "Back up volumes")?;
-    from.run(&archive)?;
-    std::fs::copy(from.path(ARCHIVE), to.path(ARCHIVE))?;
-    Ok(())
-}

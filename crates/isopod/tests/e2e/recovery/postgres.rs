@@ -81,7 +81,7 @@ fn postgres_under_load_survives_a_move_and_a_restore_on_new_machines() -> Result
         old.iter().map(|machine| machine.run("ls /var/lib/isopod/kubelet/local-volumes 2>/dev/null || true"));
     ensure!(left.collect::<Result<String>>()?.matches("pvc-").count() == 2, "the old copies are left");
 
-    let [create] = page::commands("backup-restore.md", "Create a backup")?;
+    let [_passphrase, create, _schedule, _verify] = page::commands("back-up-cluster.md", "Steps")?;
     let committed = sql(server, "select count(*) from pgbench_history")?.parse()?;
     let said = server.run(&as_here(&create))?;
     print!("{said}");
@@ -91,8 +91,9 @@ fn postgres_under_load_survives_a_move_and_a_restore_on_new_machines() -> Result
     drop(old);
 
     let new = machines(&mut lan, "other", &image)?;
-    let [restore] = page::commands("backup-restore.md", "Restore the cluster")?;
-    let restore = as_here(&restore).replace("isopod up", "isopod up --node-name other-1");
+    let [list, restore, start, _resume, _verify] = page::commands("restore-cluster.md", "Steps")?;
+    let restore = as_here(&[list, restore, start].concat());
+    let restore = restore.replace("isopod up", "isopod up --node-name other-1");
     let said = super::run_with_image(&new[0], &restore)?;
     ensure!(said.contains("deletes the Nodes node-2,node-3"), "{said}");
     verify(&new[0], "other-1", committed)?;

@@ -1,6 +1,6 @@
 //! The procedures for one server and its agents.
 
-use super::{Database, IMPORT, Machine, STATUS, TIMEOUT, copy_volumes, join_agent, page, run_with_image};
+use super::{Database, IMPORT, Machine, STATUS, TIMEOUT, join_agent, page, run_with_image};
 use crate::sandbox;
 use crate::steady_load::{self, SteadyLoad};
 use anyhow::{Context, Result, ensure};
@@ -31,7 +31,8 @@ fn restores_on_the_same_machine_keep_volumes_flags_and_agents() -> Result<()> {
     let name = server.last_line("isopod snapshot save")?;
     ensure!(server.run(STATUS)?.contains("snapshots   newest "));
 
-    let [restore] = page::commands("backup-restore.md", "Restore a snapshot")?;
+    let [list, stop, restore, start, _verify] = page::commands("restore-snapshot.md", "Steps")?;
+    let restore = [list, stop, restore, start].concat();
     let revision = || -> Result<u64> {
         Ok(server.run("kubectl create configmap late -o jsonpath={.metadata.resourceVersion}")?.parse()?)
     };
@@ -44,13 +45,13 @@ fn restores_on_the_same_machine_keep_volumes_flags_and_agents() -> Result<()> {
         database.verify(after, &[&server, &agent])?;
     }
 
-    let [backup, restore] = page::commands("backup-restore.md", "File-level backup")?;
+    let [backup, restore] = page::commands("file-level-backup.md", "Archive the data directory")?;
     server.run(&backup)?;
     database.verify("a file-level backup", &[&server, &agent])?;
     run_with_image(&server, &restore)?;
     database.verify("a file-level restore", &[&server, &agent])?;
 
-    let [commands] = page::commands("install.md", "Data directory")?;
+    let [commands] = page::commands("move-data-directory.md", "Steps")?;
     // Only /var/lib is the machine's own.
     ensure!(commands.contains("mv /var/lib/isopod /srv/"), "{commands}");
     server.run(&commands.replace("/srv/", "/var/lib/moved-"))?;
@@ -65,15 +66,16 @@ fn a_new_machine_waits_for_its_volumes_and_gets_its_agents_back() -> Result<()> 
     let (server, agent, database) = cluster(&mut lan)?;
     let new = Machine::boot(&mut lan, "replacement")?;
     let name = server.last_line(&format!("isopod snapshot save --dir {}", new.path("").display()))?;
-    copy_volumes(&server, &new)?;
+    let [archive, extract] = page::commands("file-level-backup.md", "Archive only the volumes")?;
+    server.run(&archive)?;
+    std::fs::copy(server.path("isopod-volumes.tar.gz"), new.path("isopod-volumes.tar.gz"))?;
     lan.set_connected(&server.host, false)?;
     drop(server);
 
     // The operator leaves out the volumes at first.
-    let [restore] = page::commands("backup-restore.md", "Restore on a new machine")?;
+    let [restore] = page::commands("snapshot-reference.md", "Restore on a new machine")?;
     let restore = restore.replace("FILE", &format!("{name}.db"));
-    let (volumes, rest): (Vec<&str>, Vec<&str>) = restore.lines().partition(|line| line.starts_with("tar "));
-    let said = run_with_image(&new, &rest.join("\n"))?;
+    let said = run_with_image(&new, &restore)?;
     ensure!(said.contains("takes the name node-1") && said.contains("--max-pods=77"), "{said}");
     let lost = format!("the claim {} has lost its data on node node-1", database.claim_on("node-1")?);
     until("the loss is reported", TIMEOUT, || {
@@ -87,7 +89,7 @@ fn a_new_machine_waits_for_its_volumes_and_gets_its_agents_back() -> Result<()> 
     })?;
     new.run("test ! -e /var/lib/isopod/kubelet/local-volumes")?;
 
-    new.run(&volumes.join("\n"))?;
+    new.run(&extract)?;
     database.verify("a restore on a new machine", &[&new, &agent])
 }
 
@@ -148,7 +150,7 @@ fn a_rollback_keeps_volumes_and_agents() -> Result<()> {
     let digest = server.run("sha256sum < bin/isopod")?;
     let said = server.run("cp bin/isopod next; echo >> next; isopod upgrade --min-ready 1s next")?;
     ensure!(said.starts_with("saved the snapshot pre-upgrade_node-1_"), "{said}");
-    let [rollback] = page::commands("upgrade.md", "Rollback")?;
+    let [rollback, _version] = page::commands("rollback.md", "Steps")?;
     server.run(&rollback.replace("DIGEST", &digest[..12]))?;
     ensure!(agent.run("sha256sum < bin/isopod")? == digest);
     database.verify("a rollback", &[&server, &agent])?;
