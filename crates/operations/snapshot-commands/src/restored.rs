@@ -92,7 +92,8 @@ pub fn adopt(data_dir: &Path, origin: &Origin, has_volumes: bool) -> Result<Vec<
         Some(own) => lines.push(format!("the snapshot is from server {node}; this one keeps its name {own}")),
         None if has_volumes => lines.push(format!("this server takes the name {node} from the backup")),
         None => lines.push(format!(
-            "this server takes the name {node} from the snapshot; a snapshot has no volumes, so copy them to {}",
+            "this server takes the name {node} from the snapshot; a snapshot has no volumes, so restore \
+             them with `isopod backup restore --lost-volumes`, or copy them to {}",
             data_dir.join(isopod_rules::local_volumes::LOCAL_VOLUME_DIR).display()
         )),
     }

@@ -104,7 +104,7 @@ pub(super) fn unavailability(report: &Report) -> Option<String> {
         let voters = report.members.iter().filter(|member| !member.learner).count();
         return Some(format!(
             "the store has no quorum, which takes {} of its {voters} voting members: start the other servers or, if they \
-             are lost, see \"Recover from quorum loss\" in docs/high-availability.md",
+             are lost, see \"Recover from quorum loss\" in docs/recover-quorum.md",
             voters / 2 + 1
         ));
     }
@@ -225,7 +225,7 @@ fn volumes(volumes: &VolumeStatus, problems: &mut Vec<String>, warnings: &mut Ve
         let cause =
             if *is_node_deleted { "the Node is deleted".to_owned() } else { format!("{path} is missing") };
         problems.push(format!(
-            "the claim {claim} has lost its data on node {node} ({cause}): see \"Lost volumes\" in docs/storage.md"
+            "the claim {claim} has lost its data on node {node} ({cause}): see \"Lost volumes\" in docs/storage-reference.md"
         ));
     }
     let more = volumes.lost.iter().skip(NAMES_MAX).map(|volume| volume.claim.as_str());
