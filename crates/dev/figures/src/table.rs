@@ -70,12 +70,11 @@ pub enum Headline {
     HundredPods,
     CpuRatio,
     MemoryRatio,
-    LargeClusterMemory,
 }
 
 impl Headline {
     /// Every row.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 7] = [
         Self::Startup,
         Self::PodStartup,
         Self::LocalCluster,
@@ -83,7 +82,6 @@ impl Headline {
         Self::HundredPods,
         Self::CpuRatio,
         Self::MemoryRatio,
-        Self::LargeClusterMemory,
     ];
 
     /// The first cell of the row.
@@ -96,9 +94,6 @@ impl Headline {
             Self::HundredPods => "Memory of the server and the shims with 100 pods",
             Self::CpuRatio => "CPU time of upstream's API server and etcd, relative to isopod's",
             Self::MemoryRatio => "Memory of upstream's API server and etcd, relative to isopod's",
-            Self::LargeClusterMemory => {
-                "Memory of the control plane with 5,000 simulated nodes and 150,000 pods"
-            }
         }
     }
 }

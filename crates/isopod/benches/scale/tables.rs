@@ -2,7 +2,7 @@
 
 use crate::report::{Figure, Report};
 use crate::{ETCD_DIVISOR, Scenario, UPSTREAM_DIVISOR};
-use isopod_figures::{Headline, Row, Table, Unit};
+use isopod_figures::{Row, Table, Unit};
 
 const MEMORY: &str = "steady: memory, resident";
 
@@ -61,10 +61,7 @@ pub(crate) fn record(scenario: Scenario, divisor: usize, report: &Report) {
     };
     for &name in names {
         let Some(figure) = find(report, name) else { continue };
-        let is_headline = table == Table::LargeCluster && name == MEMORY;
-        with(table.row(name), column, figure)
-            .headline(is_headline.then_some(Headline::LargeClusterMemory))
-            .record();
+        with(table.row(name), column, figure).record();
     }
 }
 
