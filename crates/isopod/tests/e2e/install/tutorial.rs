@@ -9,7 +9,7 @@ use crate::acme::{SITE, YEAR_SECONDS};
 use crate::images::with_libraries;
 use crate::recovery::page;
 use crate::{binary, sandbox};
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use isopod_testkit::{Image, Lan, Packages, busybox, run_ok};
 use std::path::Path;
 use std::process::Command;
@@ -19,8 +19,9 @@ const TUTORIAL: &str = include_str!("../../../../../docs/tutorial.md");
 const VARIABLES: &str = "RELEASE=$URL/first NEXT_RELEASE=$URL/next DOMAIN=site.example.com EMAIL=admin@example.com; \
                          export CURL_CA_BUNDLE=$HOME/root.crt";
 const ENTRY: &str = r#"{"HGETALL":{"ada":"hello"}}"#;
-/// A CA that has not signed the guestbook's certificate.
-const OTHER_CA: &str = "/var/lib/isopod/pki/serving-ca.crt";
+const REPOSITORY: &str = "--repository backups --passphrase-file passphrase";
+/// It has signed the API server's certificate, but not the guestbook's.
+const CLUSTER_CA: &str = "/var/lib/isopod/pki/serving-ca.crt";
 /// curl's exit code for a certificate that it cannot verify.
 const CURL_UNTRUSTED: i32 = 60;
 const CONTAINERS: &str = "kubectl get pods -o jsonpath={..containerID}";
@@ -43,6 +44,11 @@ impl Reader {
     fn follow<const N: usize>(&mut self, heading: &str) -> Result<String> {
         let commands = page::commands::<N>("tutorial.md", heading)?.concat();
         self.blocks += N;
+        self.run(heading, &commands)
+    }
+
+    /// Runs commands that must succeed without printing an error, and returns their output.
+    fn run(&self, heading: &str, commands: &str) -> Result<String> {
         let run = self.machine.try_run(&format!("set -e; {VARIABLES}\n{commands}"))?;
         if !run.ok {
             let state = "kubectl get pods,pvc,events; kubectl logs -l app --prefix; journalctl --lines 30";
@@ -59,6 +65,54 @@ impl Reader {
         let output = self.follow::<1>(heading)?;
         ensure!(output.trim_end().ends_with(ENTRY), "{heading}:\n{output}");
         Ok(())
+    }
+
+    fn backs_up(&mut self, heading: &str) -> Result<()> {
+        let output = self.follow::<1>(heading)?;
+        ensure!(output.contains("default/data-db-0: ") && output.contains("has 1 of 1 volumes"), "{output}");
+        ensure!(output.trim_end().ends_with("whole"), "{output}");
+        self.machine.prints(&format!("isopod backup check --read-data {REPOSITORY}"), "is intact")
+    }
+
+    /// Writes a second entry, which a restore of the volume from the tutorial's backup must undo.
+    fn restores_the_entry(&self) -> Result<()> {
+        let commands = format!(
+            "curl -K curl.conf https://guestbook.example.com/HSET/guestbook/bob/late
+            kubectl scale statefulset db --replicas=0
+            kubectl wait --for=delete pod/db-0 --timeout=2m
+            isopod backup restore latest --claim default/data-db-0 {REPOSITORY}
+            kubectl scale statefulset db --replicas=1
+            curl -K curl.conf https://guestbook.example.com/HGETALL/guestbook"
+        );
+        let output = self.run("the restore", &commands)?;
+        ensure!(output.starts_with(r#"{"HSET":1}"#) && output.trim_end().ends_with(ENTRY), "{output}");
+        Ok(())
+    }
+
+    /// `isopod why` must print what the page shows, and its fix must be the one that the reader runs.
+    fn fixes_a_fault(&mut self, heading: &str) -> Result<()> {
+        let [mistake, question, repair] = page::commands::<3>("tutorial.md", heading)?;
+        self.blocks += 3;
+        self.run(heading, &mistake)?;
+        let answer = self.machine.try_run(&question)?;
+        assert_eq!(answer.code, Some(1), "{answer:?}");
+        ensure!(TUTORIAL.contains(&format!("```text\n{}```", answer.out)), "the page lacks {answer:?}");
+        let (_, fix) = answer.out.split_once("fix: ").context("the answer has no fix")?;
+        ensure!(repair.starts_with(fix), "the page does not run {fix}");
+        let output = self.run(heading, &repair)?;
+        ensure!(output.contains("listens on port 7379") && output.trim_end().ends_with(ENTRY), "{output}");
+        Ok(())
+    }
+
+    /// The URL must lead to the console, with a token that can read the guestbook's Deployment.
+    fn opens_the_console(&mut self, heading: &str) -> Result<()> {
+        let url = self.follow::<1>(heading)?;
+        let (console, token) = url.trim().split_once("#token=").context("the URL has no token")?;
+        assert_eq!(console, "https://127.0.0.1:6443/console/");
+        let get = format!("curl -fsS --cacert {CLUSTER_CA}");
+        self.machine.prints(&format!("{get} {console}"), "<script")?;
+        let deployments = "https://127.0.0.1:6443/apis/apps/v1/namespaces/default/deployments";
+        self.machine.prints(&format!("{get} -H 'Authorization: Bearer {token}' {deployments}"), "guestbook")
     }
 }
 
@@ -114,34 +168,38 @@ fn entry_written_over_https_survives_a_pod_deletion_and_an_upgrade() -> Result<(
     let mut reader = Reader { machine: Machine::boot(&host)?, blocks: 0 };
     prepare(&reader.machine)?;
 
-    reader.follow::<1>("Install isopod")?;
+    reader.follow::<1>("Step 1: Install isopod")?;
     import_images(&reader.machine)?;
-    reader.follow::<1>("Run the database")?;
-    reader.follow::<1>("Run the application")?;
-    reader.follow::<2>("Serve it over HTTPS")?;
-    reader.finds_the_entry("Write an entry")?;
+    reader.follow::<1>("Step 2: Run the database")?;
+    reader.follow::<1>("Step 3: Run the application")?;
+    reader.follow::<2>("Step 4: Serve the application over HTTPS")?;
+    reader.finds_the_entry("Step 5: Write an entry")?;
 
     let once = "grep -v ^retry curl.conf | curl -S -K - https://guestbook.example.com";
     let forbidden = reader.machine.try_run(&format!("{once}/FLUSHALL"))?;
     ensure!(!forbidden.ok && forbidden.err.contains("403"), "{forbidden:?}");
-    let untrusted = reader.machine.try_run(&format!("{once}/HGETALL/guestbook --cacert {OTHER_CA}"))?;
+    let untrusted = reader.machine.try_run(&format!("{once}/HGETALL/guestbook --cacert {CLUSTER_CA}"))?;
     assert_eq!(untrusted.code, Some(CURL_UNTRUSTED), "{untrusted:?}");
 
     let pod = "kubectl get pod db-0 -o jsonpath={.metadata.uid}";
     let deleted = reader.machine.run(pod)?;
-    reader.finds_the_entry("Delete the database's pod")?;
+    reader.finds_the_entry("Step 6: Delete the database pod")?;
     assert_ne!(reader.machine.run(pod)?, deleted);
+
+    reader.backs_up("Step 7: Back up the cluster")?;
+    reader.fixes_a_fault("Step 8: Find and fix a fault")?;
+    reader.opens_the_console("Step 9: Open the web console")?;
 
     let containers = reader.machine.run(CONTAINERS)?;
     assert_eq!(containers.split(' ').count(), 2, "{containers}");
-    reader.finds_the_entry("Upgrade isopod")?;
+    reader.finds_the_entry("Step 10: Upgrade isopod")?;
     reader.machine.run(&format!("tar -xzOf next/*.tar.gz isopod | cmp - /proc/$({MAIN_PID} isopod)/exe"))?;
     assert_eq!(reader.machine.run(CONTAINERS)?, containers);
 
     let pebble = Pebble::new(lan.host()?, &reader.machine.releases())?;
     let _ca = pebble.start(host.address, YEAR_SECONDS)?;
     prepare_publishing(&reader.machine, &pebble, host.address)?;
-    let output = reader.follow::<2>("Publish an image of your own")?;
+    let output = reader.follow::<2>("Step 11: Publish an image of your own")?;
     ensure!(output.ends_with("Hello from my own image\n"), "{output}");
 
     // These depend on the machine that runs the test: its cgroup version, and how full its disk is.
@@ -149,7 +207,8 @@ fn entry_written_over_https_survives_a_pod_deletion_and_an_upgrade() -> Result<(
     let warnings = reader.machine.run(&format!("kubectl get events -A --field-selector '{selector}'"))?;
     ensure!(warnings.trim().is_empty(), "the tutorial left Warning events:\n{warnings}");
 
-    reader.follow::<1>("Clean up")?;
+    reader.restores_the_entry()?;
+    reader.follow::<1>("Step 12: Clean up")?;
     reader.machine.run("test ! -e /var/lib/isopod && test ! -e /usr/local/bin/isopod")?;
     assert_eq!(reader.blocks, TUTORIAL.matches("```sh\n").count(), "a block of the tutorial did not run");
     Ok(())
