@@ -192,7 +192,7 @@ test-vm-scale-to-zero: build test-deps
 	@scripts/install-peer
 	VM_PACKAGES=curl $(ON_RELEASE) $(TEST_BINARY) e2e --config 'target.$(TARGET).runner="$(CURDIR)/scripts/vm-e2e"' -- scale_to_zero::first_request scale_to_zero::ipv6
 
-# The life of an installation on imitations of other systems, one at a time; see docs/install.md.
+# The life of an installation on imitations of other systems, one at a time; see docs/requirements.md.
 # ISOPOD is for one architecture, so with it the arm64 profile runs only if HOSTS names it.
 HOSTS ?= $(filter-out $(if $(ISOPOD),raspberry-pi),$(notdir $(wildcard scripts/hosts/profiles/*)))
 ARM64_HOSTS = $(filter raspberry-pi,$(HOSTS))
