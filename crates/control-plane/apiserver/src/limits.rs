@@ -1,7 +1,7 @@
 //! The API server's limits, each with its rationale.
 //!
 //! They bound the memory and tasks that a client can consume; beyond them it immediately gets an error `Status` (see
-//! `docs/security.md`).
+//! `docs/request-limits.md`).
 
 use std::time::Duration;
 
