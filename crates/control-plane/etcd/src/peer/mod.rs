@@ -30,7 +30,7 @@ use crate::engine::Engine;
 use network::Network;
 
 /// The peer protocol version. Members with different versions cannot communicate, so an upgrade across versions
-/// interrupts writes: see `docs/upgrade.md`.
+/// interrupts writes: see `docs/upgrade-reference.md`.
 const PROTOCOL_VERSION: &str = "2";
 /// The protocol that a message stream upgrades to.
 const PROTOCOL: &str = "isopod-peer";

@@ -34,7 +34,7 @@ pub(super) fn restore(
 ) -> Result<()> {
     ensure!(
         !backup.damaged.contains(&TreePath::Cluster),
-        "the repository is damaged, and backup {} has lost data of the cluster: choose a complete backup \
+        "the repository is damaged, and backup {} has lost data of the cluster: choose a whole backup \
          from `isopod backup list`",
         backup.name
     );

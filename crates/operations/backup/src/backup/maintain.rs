@@ -28,7 +28,7 @@ pub(super) struct CheckFlags {
 #[serde(rename_all = "camelCase", default)]
 #[command(next_help_heading = "Retention")]
 pub(super) struct RetentionFlags {
-    /// Keep the newest N complete backups
+    /// Keep the newest N whole backups
     #[arg(long, visible_alias = "keep-last", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(super) keep: Option<u32>,
     /// Keep the newest backup of each of the last N days that have one

@@ -57,7 +57,7 @@ enum BackupCommand {
     Describe(show::DescribeFlags),
     /// Check that a repository contains all the data that its backups need
     Check(maintain::CheckFlags),
-    /// Remove old backups and their unshared data; the newest complete backup is always kept
+    /// Remove old backups and their unshared data; the newest whole backup is always kept
     Prune(maintain::PruneFlags),
     /// Remove backups by name, with the data that no other backup needs
     #[command(alias = "rm")]

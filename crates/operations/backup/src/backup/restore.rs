@@ -128,7 +128,7 @@ impl Flags {
         let missing: Vec<String> = missing.map(|entry| entry.label()).collect();
         ensure!(
             missing.is_empty() || self.allow_partial,
-            "{cause}backup {} lacks {}: choose a complete backup from `isopod backup list`, or pass --allow-partial",
+            "{cause}backup {} lacks {}: choose a backup that `isopod backup list` shows as whole, or pass --allow-partial",
             backup.name,
             list(&missing)
         );
