@@ -8,10 +8,10 @@ const INTRODUCTION: &str = "\
 These are isopod's own labels, annotations, condition types and names.
 It has no finalizers or taints of its own, and uses upstream's keys as upstream does.
 
-Some keys have a legacy spelling under `isopod.dev`, which is the only one that earlier releases know.
+Some keys have a legacy spelling under `isopod.dev`, which is the only one that early 0.1.0 builds know.
 isopod always reads both spellings, and writes both unless the table says otherwise.
 If an object has both with different values, the legacy one counts.
-Where you set such a key yourself, use the legacy spelling as long as a server runs an earlier release or may be rolled back to one.
+Where you set such a key yourself, use the legacy spelling as long as a server runs such a build or may be rolled back to one.
 
 This page is generated from [the declarations of the keys](../crates/protocols/api/src/keys/mod.rs).
 ";
