@@ -1,5 +1,5 @@
 # Settings of isopod.service: every flag of `isopod server`, without its dashes; see isopod-server(1).
-# The service reads them when it starts: systemctl restart isopod
+# The service reads them when it starts: systemctl restart isopod (on an agent: systemctl restart isopod-agent)
 
 # Additional hostnames and IP addresses for the API server's certificate.
 #tls-san: [api.example.org]

@@ -53,7 +53,9 @@ fn restores_on_the_same_machine_keep_volumes_flags_and_agents() -> Result<()> {
 
     let [commands] = page::commands("move-data-directory.md", "Steps")?;
     // Only /var/lib is the machine's own.
-    ensure!(commands.contains("mv /var/lib/isopod /srv/"), "{commands}");
+    ensure!(commands.contains(" /var/lib/isopod /srv/"), "{commands}");
+    // A user who has created the target must not end up with the data one level below it.
+    server.run("mkdir /var/lib/moved-isopod")?;
     server.run(&commands.replace("/srv/", "/var/lib/moved-"))?;
     database.verify("a move of the data directory", &[&server, &agent])?;
     check_flags_are_kept(&server)
