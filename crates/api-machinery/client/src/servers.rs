@@ -14,6 +14,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use http::{Request, Response, Uri};
 use http_body::Frame;
 use isopod_metrics::Target;
@@ -186,6 +188,20 @@ impl Servers {
     /// The known server URLs.
     pub fn urls(&self) -> Vec<Uri> {
         self.0.state.read().urls.clone()
+    }
+
+    /// The URL of the server in use.
+    pub fn current_url(&self) -> Uri {
+        self.0.state.read().current.url.clone()
+    }
+
+    /// Whether a server at one of these URLs passes a health check.
+    pub async fn reaches_any(&self, urls: &[Uri]) -> bool {
+        let config = self.0.state.read().config.clone();
+        let servers = urls.iter().filter_map(|url| connect(&config, url, CancellationToken::new()).ok());
+        let checks: FuturesUnordered<_> =
+            servers.map(|server| async move { is_healthy(&server.client).await }).collect();
+        checks.any(std::future::ready).await
     }
 
     /// Health-checks the current server and fails over as needed, until `shutdown`.

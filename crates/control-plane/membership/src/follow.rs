@@ -31,6 +31,12 @@ fn urls(slice: &EndpointSlice) -> Vec<String> {
     urls
 }
 
+/// Whether the node reaches the cluster only at an address that no server advertises, such as a forwarded port.
+async fn is_forwarded(servers: &Servers, advertised: &[String]) -> bool {
+    let advertised: Vec<_> = advertised.iter().filter_map(|url| url.parse().ok()).collect();
+    !advertised.contains(&servers.current_url()) && !servers.reaches_any(&advertised).await
+}
+
 /// Runs until `stop`, updating `servers`, `clients` and `signer` whenever the cluster differs from `known`.
 ///
 /// Returns the cluster's Kubernetes release once another one has been saved, with which the node must restart.
@@ -56,6 +62,8 @@ async fn keep_up(
     let (client, release) = (servers.client(), known.settings.release());
     let mut settings = Watch::<ConfigMap>::object(client.clone(), Some(NAMESPACE), NAME);
     let mut slices = Watch::<EndpointSlice>::object(client, Some("default"), "kubernetes");
+    // Once the node has reached an advertised address, an address that leaves the list belongs to a server that has left.
+    let mut may_be_forwarded = true;
     loop {
         let before = known.clone();
         tokio::select! {
@@ -70,7 +78,12 @@ async fn keep_up(
                 let found = slice.ok().flatten().map_or_else(Vec::new, |slice| urls(&slice));
                 // With an empty list there would be no server to get updates from.
                 if !found.is_empty() {
-                    known.servers = found;
+                    may_be_forwarded = may_be_forwarded && is_forwarded(&servers, &found).await;
+                    known.servers = if may_be_forwarded {
+                        vec![servers.current_url().to_string().trim_end_matches('/').to_owned()]
+                    } else {
+                        found
+                    };
                 }
             }
         }

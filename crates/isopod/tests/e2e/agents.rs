@@ -201,6 +201,34 @@ fn an_agent_joins_from_behind_nat() -> Result<()> {
     })
 }
 
+/// The agent cannot connect to the address that the server advertises.
+#[test]
+fn an_agent_keeps_a_forwarded_server_address_across_restarts() -> Result<()> {
+    const FORWARDED: &str = "198.51.100.1";
+    sandbox!();
+    let mut cluster =
+        Cluster::start(binary(), &ClusterOptions { flags: vec![format!("--tls-san={FORWARDED}")] })?;
+    let advertised = cluster.host.address;
+    run_ok(cluster.host.command("ip").args(["address", "add", FORWARDED, "dev", "lo"]), None)?;
+    let host = cluster.lan.host()?;
+    run_ok(host.command("ip").args(["route", "add", FORWARDED, "via", &advertised.to_string()]), None)?;
+    let rules = format!(
+        "add table ip test; add chain ip test out {{ type filter hook output priority 0; }}; \
+         add rule ip test out ip daddr {advertised} tcp dport 6443 drop"
+    );
+    run_ok(host.command("nft").arg(rules), None)?;
+
+    let token = cluster.isopod(&["token"], &["create", "--node"])?;
+    let mut agent = Agent::new(&cluster, host, "node-2", &image(&cluster)?)?;
+    let server = format!("https://{FORWARDED}:6443");
+    agent.launch(&["--server", &server, "--token", token.trim(), "--node-name", "node-2"])?;
+    eventually("node-2 is Ready", MINUTE, || is_ready(&cluster, "node-2"))?;
+    run_pod(&cluster, "before", "node-2")?;
+    agent.kill();
+    agent.launch(&[])?;
+    run_pod(&cluster, "after", "node-2")
+}
+
 /// CA rotation takes three steps, each with a server restart; an agent follows it, and
 /// no container notices.
 #[test]
