@@ -48,7 +48,8 @@ pub fn prepare_start(data_dir: &Path, done: &RestoreOutcome, has_volumes: bool) 
         lines.push(format!("warning: the snapshot's keys are damaged, and {outcome} ({error})"));
     }
     if done.replaced_cas {
-        lines.push(format!("warning: this server had other CAs, as after a rotation: {REVIVED_CAS}"));
+        lines.push(format!("warning: this server had other CAs. If it belonged to another cluster, no action is needed. If you rotated \
+             the CAs after the snapshot: {REVIVED_CAS}"));
     }
     lines.push(
         "users, tokens and roles that were removed after the snapshot are back: remove them again".to_owned(),
@@ -89,7 +90,8 @@ pub fn adopt(data_dir: &Path, origin: &Origin, has_volumes: bool) -> Result<Vec<
     let mut lines = Vec::new();
     match own {
         Some(own) if own == *node => return Ok(lines),
-        Some(own) => lines.push(format!("the snapshot is from server {node}; this one keeps its name {own}")),
+        Some(own) => lines.push(format!("the snapshot is from server {node}; this one keeps its name {own}. If {node} is gone, delete its Node after \
+             the start")),
         None if has_volumes => lines.push(format!("this server takes the name {node} from the backup")),
         None => lines.push(format!(
             "this server takes the name {node} from the snapshot; a snapshot has no volumes, so restore \

@@ -169,6 +169,13 @@ fn explain(manifest: &Manifest, backup: &Backup, own: &str, others: &[&String], 
         joined(&manifest.labels, node).inspect(|labels| println!("{node} had the labels {labels}"));
         joined(&manifest.taints, node).inspect(|taints| println!("{node} had the taints {taints}"));
     }
+    if flags.keep_nodes && !flags.volumes_later {
+        for line in
+            left_on_other_nodes(manifest.volumes.iter().map(|entry| entry.node.as_str()), own, &backup.name)
+        {
+            println!("{line}");
+        }
+    }
     if flags.volumes_later {
         println!(
             "once the nodes have joined, restore the volumes with `isopod backup restore {} --lost-volumes`",
@@ -183,6 +190,18 @@ fn explain(manifest: &Manifest, backup: &Backup, own: &str, others: &[&String], 
     for skipped in manifest.skipped.iter().filter(|skipped| skipped.has_files) {
         println!("{}: the backup has no files of this claim, since {}", skipped.claim, skipped.reason);
     }
+}
+
+/// One line for each node whose volumes `--keep-nodes` leaves out. `nodes` has the node of each volume.
+fn left_on_other_nodes<'a>(nodes: impl Iterator<Item = &'a str>, own: &str, backup: &str) -> Vec<String> {
+    let others: std::collections::BTreeSet<&str> = nodes.filter(|node| *node != own).collect();
+    let line = |node| {
+        format!(
+            "the volumes of {node} were not restored, because of --keep-nodes; if that machine is gone, delete its Node \
+             and run `isopod backup restore {backup} --lost-volumes`"
+        )
+    };
+    others.into_iter().map(line).collect()
 }
 
 /// Fails unless the disks of the data directory and of the volumes have room.
@@ -245,4 +264,18 @@ fn make_room(data_dir: &Path, root: &Path, plan: &Restored, overwrites: bool) ->
         println!("the previous volumes were moved to {}", aside.display());
     }
     plan.begin(data_dir)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keep_nodes_names_each_node_whose_volumes_are_left_out() {
+        let lines = left_on_other_nodes(["old", "new", "old"].into_iter(), "new", "b");
+        assert!(
+            matches!(&lines[..], [line] if line.starts_with("the volumes of old were not restored")),
+            "{lines:?}"
+        );
+    }
 }
