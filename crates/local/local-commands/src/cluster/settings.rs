@@ -53,7 +53,7 @@ pub(super) struct NodeSettings {
 /// What a new cluster consists of.
 #[derive(Args, Debug, Clone)]
 pub(super) struct Settings {
-    /// YAML file that sets the Nodes and Cluster flags by name, or a kind or k3d config file; - reads standard input;
+    /// YAML file of node and cluster flags, such as `agents: 2`, or a kind or k3d config file; - reads standard input;
     /// command-line flags take precedence
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,

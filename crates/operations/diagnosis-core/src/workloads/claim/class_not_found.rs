@@ -20,7 +20,7 @@ pub(super) fn explain(
     let hint = match names.is_empty() {
         true => "create a StorageClass; the cluster has none".to_owned(),
         false => format!(
-            "a claim's class cannot change: delete the claim, and create it with {}one of: {}",
+            "a claim's class cannot change: delete the claim, and create it with {}one of these classes: {}",
             if is_mode_refused {
                 "ReadWriteOnce, since a local volume is on one node, and with "
             } else {
@@ -48,7 +48,7 @@ mod tests {
         ]);
         expect![[r#"
             problem StorageClassNotFound: claim data asks for the StorageClass standard, which does not exist
-              hint: a claim's class cannot change: delete the claim, and create it with one of: local-path
+              hint: a claim's class cannot change: delete the claim, and create it with one of these classes: local-path
         "#]]
         .assert_eq(&answer);
     }
