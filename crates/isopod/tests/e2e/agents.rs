@@ -209,14 +209,14 @@ fn an_agent_keeps_a_forwarded_server_address_across_restarts() -> Result<()> {
     let mut cluster =
         Cluster::start(binary(), &ClusterOptions { flags: vec![format!("--tls-san={FORWARDED}")] })?;
     let advertised = cluster.host.address;
-    run_ok(cluster.host.command("ip").args(["address", "add", FORWARDED, "dev", "lo"]), None)?;
+    run_ok(cluster.host.command("ip").args(["address", "add", FORWARDED, "dev", "lo"]))?;
     let host = cluster.lan.host()?;
-    run_ok(host.command("ip").args(["route", "add", FORWARDED, "via", &advertised.to_string()]), None)?;
+    run_ok(host.command("ip").args(["route", "add", FORWARDED, "via", &advertised.to_string()]))?;
     let rules = format!(
         "add table ip test; add chain ip test out {{ type filter hook output priority 0; }}; \
          add rule ip test out ip daddr {advertised} tcp dport 6443 drop"
     );
-    run_ok(host.command("nft").arg(rules), None)?;
+    run_ok(host.command("nft").arg(rules))?;
 
     let token = cluster.isopod(&["token"], &["create", "--node"])?;
     let mut agent = Agent::new(&cluster, host, "node-2", &image(&cluster)?)?;
