@@ -294,7 +294,7 @@ fn spec_and_log_explain_a_container() {
     assert_has(&answer(pair, json!({}), "Address already in use"), "ContainerPortTaken");
     let mut mounted = crashed(json!({"volumeMounts": [{"name": "v", "subPath": "a.conf"}]}), "Error", 1, "");
     mounted["spec"]["volumes"] = json!([{"name": "v", "configMap": {"name": "c"}}]);
-    assert_has(&answer(mounted, object("ConfigMap", "c", json!({}), json!({})), ""), "a.conf is no key");
+    assert_has(&answer(mounted, object("ConfigMap", "c", json!({}), json!({})), ""), "a.conf is not a key");
     let running = json!({"name": "app", "state": {"running": {"startedAt": EARLIER}}});
     let probed = pod(
         json!({"ports": [{"name": "web", "containerPort": 80}], "readinessProbe": {"httpGet": {"port": "http"}}}),
