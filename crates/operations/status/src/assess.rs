@@ -394,9 +394,11 @@ mod tests {
                 });
             })
         };
-        assert!(full(RegistryServer::This).contains("no room"));
+        assert!(full(RegistryServer::This).contains("no disk space"));
         assert!(!full(RegistryServer::None).contains("registry"));
         let elsewhere = full(RegistryServer::Other("a".into()));
-        assert!(elsewhere.contains("registry's server a is not ready") && !elsewhere.contains("no room"));
+        assert!(
+            elsewhere.contains("registry's server a is not ready") && !elsewhere.contains("no disk space")
+        );
     }
 }
