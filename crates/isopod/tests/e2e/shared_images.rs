@@ -53,6 +53,9 @@ fn ten_nodes_download_a_layer_once_and_a_new_node_gets_it_while_the_registry_is_
         let server = format!("--server=https://{}:6443", cluster.host.address);
         agent.launch(&[&server, "--token", token.trim(), "--node-name", &name, &flag])?;
         until(&name, TIMEOUT, || cluster.kubectl(&["wait", "node", &name, "--for=condition=Ready"]))?;
+        // A node can be Ready before it has its serving certificate, without which no other node can ask it.
+        let health = format!("/api/v1/nodes/{name}/proxy/healthz");
+        until(&health, TIMEOUT, || cluster.kubectl(&["get", "--raw", &health]))?;
         Ok(agent)
     };
     let _agents = (2..=NODES).map(|number| join(&mut cluster, number)).collect::<Result<Vec<_>>>()?;
@@ -74,7 +77,10 @@ fn ten_nodes_download_a_layer_once_and_a_new_node_gets_it_while_the_registry_is_
         "\"GET /v2/team/tool/blobs/{} HTTP/1.1\" 200",
         manifest["layers"][0]["digest"].as_str().unwrap_or_default()
     );
-    assert_eq!(registry.log().matches(&download).count(), 1, "{}", registry.log());
+    let log = registry.log();
+    let requests: Vec<&str> = log.lines().filter(|line| line.contains("\"GET /v2/team/tool/")).collect();
+    let downloads = requests.iter().filter(|line| line.contains(&download)).count();
+    assert_eq!(downloads, 1, "downloads of the layer in:\n{}", requests.join("\n"));
 
     drop(registry);
     cluster.kubectl(&["delete", "daemonset/everywhere", "--cascade=orphan"])?;
