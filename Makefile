@@ -214,7 +214,7 @@ bench: $(if $(ISOPOD),deps,build)
 	@scripts/install-deps test
 	$(if $(if $(BENCH),$(filter peer% scale% envtest%,$(BENCH)),all),@scripts/install-peer)
 	$(if $(if $(BENCH),$(filter system:dns,$(BENCH)),all),@scripts/install-deps dns)
-	$(if $(if $(BENCH),$(filter backup%,$(BENCH)),all),@scripts/install-deps restic)
+	$(if $(filter backup backup:restic,$(BENCH)),@scripts/install-deps restic)
 	scripts/bench $(or $(ISOPOD),$(BIN)) $(BENCH)
 
 clean:
