@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use libcontainer::oci_spec::runtime::LinuxSeccomp;
+use oci_spec::runtime::LinuxSeccomp;
 use parking_lot::Mutex;
 use serde::Deserialize as _;
 use serde_json::Value;

@@ -202,13 +202,17 @@ pub(crate) fn mount_option(labels: Option<&Labels>) -> String {
     labels.map(|labels| format!(",context=\"{}\"", labels.files)).unwrap_or_default()
 }
 
-/// Sets the label for this process's next `execve`. The container may have mounted anything over `/proc`, so only a
-/// verified procfs is written to.
+/// Sets the label for this process's next `execve`.
 pub(crate) fn label_next_program(label: &str) -> Result<(), Error> {
-    let what = || format!("set the SELinux label {label}");
+    write_own_attribute("attr/exec", label).what(|| format!("set the SELinux label {label}"))
+}
+
+/// Writes a file of a security module below `/proc/self`. The container may have mounted anything over `/proc`, so only
+/// a verified procfs is written to.
+pub(crate) fn write_own_attribute(path: &str, value: &str) -> std::io::Result<()> {
     let flags = OpenFlags::O_WRONLY | OpenFlags::O_CLOEXEC;
-    let file = ProcfsHandle::new().and_then(|proc| proc.open(ProcfsBase::ProcSelf, "attr/exec", flags));
-    file.map_err(std::io::Error::other).what(what)?.write_all(label.as_bytes()).what(what)
+    let file = ProcfsHandle::new().and_then(|proc| proc.open(ProcfsBase::ProcSelf, path, flags));
+    file.map_err(std::io::Error::other)?.write_all(value.as_bytes())
 }
 
 /// Relabels a volume recursively. The root comes last, so its label shows that the work is complete. Symlinks are not

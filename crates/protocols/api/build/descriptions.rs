@@ -1,74 +1,76 @@
-//! Extracts type and field descriptions from the schemas that `k8s-openapi` generates, and from a file for the types
-//! that it lacks.
+//! Extracts type and field descriptions from the source of `k8s-openapi`, and from a file for the types that it lacks.
 //!
-//! The code that generates those schemas is larger than the descriptions, so it runs at build time.
+//! That crate can generate schemas with these descriptions, but the code for it is larger than the descriptions, and to
+//! run that code here would compile the crate a second time. So this reads the schemas' literals, which are generated
+//! and have one layout.
 
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use flate2::Compression;
 use flate2::write::ZlibEncoder;
-use k8s_openapi::schemars::SchemaGenerator;
 use serde_json::{Map, Value, json};
 
 const OWN: &str = "facts/descriptions.txt";
 
-macro_rules! kinds {
-    ($($module:path { $($kind:ident)* })*) => {
-        /// Runs the generator for every kind and the types that they reference.
-        fn generate(generator: &mut SchemaGenerator) {
-            $({
-                use $module as module;
-                $(generator.subschema_for::<module::$kind>();)*
-            })*
-        }
+/// The directory with the types of the release that the workspace selects, wherever Cargo keeps the package.
+fn source_directory() -> PathBuf {
+    let variable = |name| std::env::var_os(name).expect("cargo sets it");
+    let mut cargo = Command::new(variable("CARGO"));
+    let output = cargo.args(["metadata", "--format-version=1", "--filter-platform"]).arg(variable("TARGET"));
+    let output = output.output().expect("cargo runs this script");
+    assert!(output.status.success(), "cargo metadata failed: {}", String::from_utf8_lossy(&output.stderr));
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo prints JSON");
+    let find = |list: &Value, key: &str, value: &Value| {
+        let mut entries = list.as_array().into_iter().flatten();
+        entries.find(|entry| entry[key] == *value).expect("k8s-openapi is a dependency").clone()
     };
+    let package = find(&metadata["packages"], "name", &json!("k8s-openapi"));
+    let node = find(&metadata["resolve"]["nodes"], "id", &package["id"]);
+    let mut features = node["features"].as_array().into_iter().flatten().filter_map(Value::as_str);
+    let release = features.find(|feature| feature.starts_with("v1_")).expect("a release is selected");
+    Path::new(package["manifest_path"].as_str().expect("a path")).with_file_name("src").join(release)
 }
 
-kinds! {
-    k8s_openapi::apimachinery::pkg::apis::meta::v1 {
-        APIGroup APIGroupList APIResourceList APIVersions DeleteOptions Patch Status
+/// Adds the types below `directory`. Those of alpha and beta versions get the descriptions of the stable version.
+fn add_stable_types(directory: &Path, texts: &mut Map<String, Value>) {
+    for entry in std::fs::read_dir(directory).expect("cargo has unpacked the package") {
+        let entry = entry.expect("cargo has unpacked the package");
+        let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+        if path.is_file() {
+            texts.extend(schema_texts(&std::fs::read_to_string(&path).expect("Rust source")));
+        } else if !name.contains("alpha") && !name.contains("beta") {
+            add_stable_types(&path, texts);
+        }
     }
-    k8s_openapi::api::core::v1 {
-        ConfigMap ComponentStatus Endpoints Event LimitRange Namespace Node PersistentVolume PersistentVolumeClaim Pod
-        PodTemplate ReplicationController ResourceQuota Secret Service ServiceAccount Binding }
-    k8s_openapi::api::apps::v1 { ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet }
-    k8s_openapi::api::events::v1 { Event }
-    k8s_openapi::api::authentication::v1 { SelfSubjectReview TokenRequest TokenReview }
-    k8s_openapi::api::authorization::v1 {
-        LocalSubjectAccessReview SelfSubjectAccessReview SelfSubjectRulesReview SubjectAccessReview
-    }
-    k8s_openapi::api::autoscaling::v1 { HorizontalPodAutoscaler Scale }
-    k8s_openapi::api::autoscaling::v2 { HorizontalPodAutoscaler }
-    k8s_openapi::api::batch::v1 { CronJob Job }
-    k8s_openapi::api::certificates::v1 { CertificateSigningRequest }
-    k8s_openapi::api::networking::v1 {
-        IPAddress Ingress IngressClass NetworkPolicy ServiceCIDR
-    }
-    k8s_openapi::api::policy::v1 { PodDisruptionBudget Eviction }
-    k8s_openapi::api::rbac::v1 { ClusterRole ClusterRoleBinding Role RoleBinding }
-    k8s_openapi::api::storage::v1 {
-        CSIDriver CSINode CSIStorageCapacity StorageClass VolumeAttachment VolumeAttributesClass
-    }
-    k8s_openapi::api::admissionregistration::v1 {
-        MutatingAdmissionPolicy MutatingAdmissionPolicyBinding MutatingWebhookConfiguration ValidatingAdmissionPolicy
-        ValidatingAdmissionPolicyBinding ValidatingWebhookConfiguration
-    }
-    k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1 {
-        CustomResourceDefinition
-    }
-    k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1 { APIService }
-    k8s_openapi::api::scheduling::v1 { PriorityClass }
-    k8s_openapi::api::coordination::v1 { Lease }
-    k8s_openapi::api::node::v1 { RuntimeClass }
-    k8s_openapi::api::discovery::v1 { EndpointSlice }
-    k8s_openapi::api::flowcontrol::v1 { FlowSchema PriorityLevelConfiguration }
-    k8s_openapi::api::resource::v1 { DeviceClass ResourceClaim ResourceClaimTemplate ResourceSlice }
 }
 
-/// `description`, if there is one.
-fn description(schema: &Value) -> Value {
-    schema.get("description").cloned().unwrap_or_default()
+/// The name of the type in a file, with its description and those of its fields.
+fn schema_texts(source: &str) -> Option<(String, Value)> {
+    let (_, schema) = source.split_once("fn schema_name()")?;
+    let name = leading_string(schema.lines().nth(1)?.trim_start())?;
+    let (mut own, mut fields, mut field) = (None, Map::new(), None);
+    for line in schema.lines() {
+        let code = line.trim_start();
+        let description = code
+            .strip_prefix(r#""description": "#)
+            .or_else(|| code.strip_prefix(r#"schema_obj.ensure_object().insert("description".into(), "#))
+            .and_then(leading_string);
+        match (line.len() - code.len(), description) {
+            (12, Some(description)) => own = Some(description),
+            (16, _) => field = leading_string(code),
+            (20, Some(description)) => drop(fields.insert(field.take()?, description.into())),
+            _ => {}
+        }
+    }
+    Some((name, json!([own, fields])))
+}
+
+/// The string literal with which `code` starts. These literals use only the escapes that JSON has too.
+fn leading_string(code: &str) -> Option<String> {
+    let mut values = serde_json::Deserializer::from_str(code).into_iter();
+    code.starts_with('"').then(|| values.next()?.map_or_else(|error| panic!("{error} in {code}"), Some))?
 }
 
 /// Parses the descriptions in the file, whose header explains its format, and files them under a stable version.
@@ -89,23 +91,15 @@ fn own_texts(file: &str) -> Map<String, Value> {
     texts
 }
 
-/// The description of each definition and of its fields.
-fn texts(definitions: Map<String, Value>) -> Map<String, Value> {
-    let texts = definitions.into_iter().map(|(name, definition)| {
-        let fields = definition.get("properties").and_then(Value::as_object).into_iter().flatten();
-        let fields: Map<_, _> = fields.map(|(field, schema)| (field.clone(), description(schema))).collect();
-        (name, Value::from(vec![description(&definition), fields.into()]))
-    });
-    texts.collect()
-}
-
 /// Writes the compressed descriptions into a directory.
 pub(crate) fn write(directory: &Path) {
     println!("cargo:rerun-if-changed={OWN}");
-    let mut generator = SchemaGenerator::default();
-    generate(&mut generator);
-    generator.subschema_for::<k8s_openapi::apimachinery::pkg::apis::meta::v1::WatchEvent<()>>();
-    let mut texts = texts(generator.take_definitions(false));
+    let mut texts = Map::new();
+    add_stable_types(&source_directory(), &mut texts);
+    let spec = texts.get("io.k8s.api.core.v1.Pod").map(|pod| &pod[1]["spec"]);
+    assert!(spec.is_some_and(Value::is_string), "the source of k8s-openapi has another layout");
+    // The order of a directory must not reach the binary.
+    texts.sort_keys();
     for (name, own) in own_texts(&std::fs::read_to_string(OWN).expect("a file of this crate")) {
         // For a type that has changed since, add the fields that were removed.
         let known = texts.entry(name).or_insert_with(|| json!([own[0], {}]));

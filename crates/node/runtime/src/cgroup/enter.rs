@@ -10,7 +10,7 @@ use std::io::Write as _;
 use std::path::Path;
 
 use isopod_host::cgroups::{CGROUP_MOUNT, files};
-use libcontainer::oci_spec::runtime::{LinuxDeviceCgroup, LinuxHugepageLimit, LinuxResources};
+use oci_spec::runtime::{LinuxDeviceCgroup, LinuxHugepageLimit, LinuxResources};
 use serde::Deserialize;
 
 use super::{Cgroups, Limits};

@@ -9,8 +9,8 @@ use std::io;
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
 
-use libcontainer::oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType};
 use nix::libc;
+use oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType};
 
 /// One instruction: operation, destination and source registers, offset, immediate value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -176,7 +176,7 @@ fn bpf(command: libc::c_long, attributes: &[u32; 32]) -> io::Result<i32> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use libcontainer::oci_spec::runtime::LinuxDeviceCgroupBuilder;
+    use oci_spec::runtime::LinuxDeviceCgroupBuilder;
 
     fn rules() -> Vec<LinuxDeviceCgroup> {
         let deny = LinuxDeviceCgroupBuilder::default().allow(false).access("rwm").build().unwrap();

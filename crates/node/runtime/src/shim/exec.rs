@@ -21,13 +21,13 @@ use std::io::{BufReader, Seek, Write};
 use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::path::Path;
 
-use libcontainer::oci_spec::runtime::{PosixRlimit, Spec};
 use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::sched::{CloneFlags, setns};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::stat::Mode;
 use nix::unistd::{Pid, Uid, fork, setsid, write};
+use oci_spec::runtime::{PosixRlimit, Spec};
 use serde::{Deserialize, Serialize};
 
 use super::create::{Report, Stdio, in_child_of, report};
@@ -184,7 +184,7 @@ impl Target {
     }
 }
 
-fn open_pidfd(pid: i32) -> nix::Result<OwnedFd> {
+pub(super) fn open_pidfd(pid: i32) -> nix::Result<OwnedFd> {
     // SAFETY: a system call that makes a descriptor.
     let pidfd = nix::Error::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
     let number = i32::try_from(pidfd).unwrap_or(-1);

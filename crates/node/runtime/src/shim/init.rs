@@ -11,20 +11,18 @@
 //! Until then `/proc/self/exe` of init is this program, which `sealed_binary.rs` protects, and init is not dumpable.
 #![allow(unsafe_code, reason = "clone with flags has no safe wrapper")]
 
-use std::collections::HashMap;
 use std::fs::File;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
 use isopod_host::userns::Delegation;
 use libcgroups::common::{CgroupConfig, CgroupManager, ControllerOpt, create_cgroup_manager};
-use libcontainer::container::{ContainerStatus, State};
-use libcontainer::oci_spec::runtime::{Hook, Hooks, Linux, LinuxNamespaceType, Spec};
 use nix::libc;
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, socketpair};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::ForkResult;
+use oci_spec::runtime::{ContainerState, Hook, Hooks, Linux, LinuxNamespaceType, Spec, State};
 use serde::{Deserialize, Serialize};
 
 use super::create::Stdio;
@@ -115,11 +113,11 @@ impl Container<'_> {
         else {
             return Err(self.ended_early());
         };
-        self.run_hooks("prestart", Hooks::prestart, ContainerStatus::Creating, pid)?;
-        self.run_hooks("createRuntime", Hooks::create_runtime, ContainerStatus::Creating, pid)?;
+        self.run_hooks("prestart", Hooks::prestart, ContainerState::Creating, pid)?;
+        self.run_hooks("createRuntime", Hooks::create_runtime, ContainerState::Creating, pid)?;
         send(others, &Message::Continue)?;
         let (Some(Message::Executing), None) = (next()?, next()?) else { return Err(self.ended_early()) };
-        self.run_hooks("poststart", Hooks::poststart, ContainerStatus::Running, pid)?;
+        self.run_hooks("poststart", Hooks::poststart, ContainerState::Running, pid)?;
         Ok(pid)
     }
 
@@ -228,7 +226,7 @@ impl Container<'_> {
         };
         let pid = nix::unistd::getpid().as_raw();
         nix::unistd::fchdir(&rootfs).what(|| "enter the root filesystem".to_owned())?;
-        self.run_hooks("createContainer", Hooks::create_container, ContainerStatus::Creating, pid)?;
+        self.run_hooks("createContainer", Hooks::create_container, ContainerState::Creating, pid)?;
         rootfs.pivot()?;
         rootfs.create_working_dir(process.cwd())?;
         match self.start.tty {
@@ -239,7 +237,7 @@ impl Container<'_> {
         super::keyring::Keyring::of(&self.start.id, self.spec)?.join()?;
         let settings = ProcessSettings::of(process)?;
         let prepared = PreparedProcess::new(&settings, self.filter.as_ref(), false)?;
-        self.run_hooks("startContainer", Hooks::start_container, ContainerStatus::Created, pid)?;
+        self.run_hooks("startContainer", Hooks::start_container, ContainerState::Created, pid)?;
         send(creator, &Message::Executing)?;
         Err(prepared.execute(&settings.program(process.args().as_deref().unwrap_or_default())?))
     }
@@ -249,19 +247,18 @@ impl Container<'_> {
         &self,
         name: &str,
         select: fn(&Hooks) -> &Option<Vec<Hook>>,
-        status: ContainerStatus,
+        status: ContainerState,
         pid: i32,
     ) -> Result<(), Error> {
         let Some(hooks) = self.spec.hooks().as_ref().and_then(|all| select(all).as_ref()) else {
             return Ok(());
         };
-        let mut state = State::new(&self.start.id, status, Some(pid), self.bundle.to_owned());
-        state.annotations.clone_from(self.spec.annotations());
-        // A startContainer hook without an environment has the container's.
-        let inherited: Option<HashMap<_, _>> =
-            (status == ContainerStatus::Created).then(|| std::env::vars().collect());
-        libcontainer::hooks::run_hooks(Some(hooks), Some(&state), None, None, inherited.as_ref())
-            .map_err(|e| Error::Shim(format!("run {name} hook: {}", chain(&e))))
+        let mut state = State::default();
+        state.set_version(oci_spec::runtime::VERSION.to_owned()).set_id(self.start.id.clone());
+        state.set_status(status).set_pid(Some(pid)).set_bundle(self.bundle.to_owned());
+        state.set_annotations(self.spec.annotations().clone());
+        let run = |hook| super::hooks::run(hook, &state);
+        hooks.iter().try_for_each(run).map_err(|e| Error::Shim(format!("run {name} hook: {e}")))
     }
 }
 

@@ -5,8 +5,8 @@
 
 use std::ffi::CString;
 
-use libcontainer::oci_spec::runtime::{LinuxSeccomp, LinuxSeccompAction, Spec};
 use nix::libc;
+use oci_spec::runtime::{LinuxSeccomp, LinuxSeccompAction, Spec};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Error};

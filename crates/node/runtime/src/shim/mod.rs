@@ -16,6 +16,7 @@ mod exec;
 mod external;
 mod fork;
 mod gvisor;
+mod hooks;
 mod init;
 mod keyring;
 mod logs;

@@ -4,10 +4,9 @@
 #![allow(unsafe_code, reason = "the caps crate changes one set or one capability at a time")]
 
 use caps::{CapSet, Capability};
-use libcontainer::capabilities::CapabilityExt;
-use libcontainer::oci_spec::runtime::{Capabilities, LinuxCapabilities, Process};
 use nix::libc::{self, c_int, c_ulong};
 use nix::unistd::{Gid, Uid};
+use oci_spec::runtime::{Capabilities, LinuxCapabilities, Process};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Error};
@@ -29,7 +28,7 @@ impl Privileges {
     pub(super) fn of(process: &Process) -> Self {
         let set = |select: fn(&LinuxCapabilities) -> &Option<Capabilities>| {
             let of_spec = process.capabilities().as_ref().and_then(|all| select(all).as_ref());
-            of_spec.into_iter().flatten().fold(0, |set, capability| set | capability.to_cap().bitmask())
+            of_spec.into_iter().flatten().fold(0, |set, capability| set | bitmask(*capability))
         };
         Self {
             uid: process.user().uid(),
@@ -106,6 +105,11 @@ impl Privileges {
     }
 }
 
+/// A capability that the `caps` crate does not know is in no set.
+fn bitmask(capability: oci_spec::runtime::Capability) -> u64 {
+    format!("CAP_{capability}").parse().map_or(0, |known: Capability| known.bitmask())
+}
+
 fn members(set: u64) -> impl Iterator<Item = c_ulong> {
     (0..u64::BITS.into()).filter(move |capability| set & (1 << capability) != 0)
 }
@@ -125,6 +129,14 @@ fn prctl(option: c_int, first: c_ulong, second: c_ulong) -> nix::Result<c_int> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_capability_of_a_spec_has_the_kernels_bit() {
+        for capability in caps::all() {
+            let of_spec = serde_json::from_value(capability.to_string().into()).unwrap();
+            assert_eq!(bitmask(of_spec), capability.bitmask(), "{capability}");
+        }
+    }
 
     #[test]
     fn capabilities_that_the_runtime_lacks_are_named() {

@@ -9,12 +9,13 @@ use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 use std::path::Path;
 
-use libcontainer::oci_spec::runtime::{PosixRlimit, Process, Spec};
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::libc;
+use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::stat::{Mode, fstat, makedev, umask};
 use nix::sys::statfs::{DEVPTS_SUPER_MAGIC, fstatfs};
 use nix::unistd::{Gid, Uid, dup2_stderr, dup2_stdin, dup2_stdout, fchdir};
+use oci_spec::runtime::{PosixRlimit, PosixRlimitType, Process, Spec};
 use serde::{Deserialize, Serialize};
 
 use super::create::{Report, Stdio, report};
@@ -23,7 +24,7 @@ use super::program::{Environment, Program};
 use super::seccomp::Filter;
 use crate::error::{Context, Error};
 use crate::images::resolve_user;
-use crate::selinux::label_next_program;
+use crate::selinux::{label_next_program, write_own_attribute};
 
 /// What all processes of a container get from its spec, in the form that the system calls take.
 #[derive(Serialize, Deserialize)]
@@ -96,9 +97,8 @@ impl<'a> PreparedProcess<'a> {
         sets_term: bool,
     ) -> Result<Self, Error> {
         umask(Mode::from_bits_truncate(settings.umask));
-        if let Some(profile) = &settings.apparmor_profile {
-            libcontainer::apparmor::apply_profile(profile)
-                .map_err(|e| Error::Shim(format!("failed to apply AppArmor profile {profile}: {e}")))?;
+        if let Some(profile) = settings.apparmor_profile.as_ref().filter(|profile| !profile.is_empty()) {
+            confine_next_program(profile)?;
         }
         if let Some(label) = &settings.selinux_label {
             label_next_program(label)?;
@@ -144,11 +144,37 @@ pub(super) fn process_of(spec: &Spec) -> Result<&Process, Error> {
     spec.process().as_ref().ok_or_else(|| Error::invalid("the OCI spec has no process"))
 }
 
+/// Sets the AppArmor profile for this process's next `execve`.
+fn confine_next_program(profile: &str) -> Result<(), Error> {
+    let request = format!("exec {profile}");
+    // AppArmor has a directory of its own since Linux 5.8.
+    write_own_attribute("attr/apparmor/exec", &request)
+        .or_else(|_| write_own_attribute("attr/exec", &request))
+        .what(|| format!("apply AppArmor profile {profile}"))
+}
+
 /// Sets the spec's rlimits. Raising one needs the host's root.
 pub(super) fn set_rlimits(rlimits: Option<&[PosixRlimit]>) -> Result<(), Error> {
     for rlimit in rlimits.unwrap_or_default() {
-        let system = libcontainer::syscall::syscall::create_syscall();
-        system.set_rlimit(rlimit).map_err(|e| Error::Shim(format!("failed to set {}: {e}", rlimit.typ())))?;
+        let resource = match rlimit.typ() {
+            PosixRlimitType::RlimitAs => Resource::RLIMIT_AS,
+            PosixRlimitType::RlimitCore => Resource::RLIMIT_CORE,
+            PosixRlimitType::RlimitCpu => Resource::RLIMIT_CPU,
+            PosixRlimitType::RlimitData => Resource::RLIMIT_DATA,
+            PosixRlimitType::RlimitFsize => Resource::RLIMIT_FSIZE,
+            PosixRlimitType::RlimitLocks => Resource::RLIMIT_LOCKS,
+            PosixRlimitType::RlimitMemlock => Resource::RLIMIT_MEMLOCK,
+            PosixRlimitType::RlimitMsgqueue => Resource::RLIMIT_MSGQUEUE,
+            PosixRlimitType::RlimitNice => Resource::RLIMIT_NICE,
+            PosixRlimitType::RlimitNofile => Resource::RLIMIT_NOFILE,
+            PosixRlimitType::RlimitNproc => Resource::RLIMIT_NPROC,
+            PosixRlimitType::RlimitRss => Resource::RLIMIT_RSS,
+            PosixRlimitType::RlimitRtprio => Resource::RLIMIT_RTPRIO,
+            PosixRlimitType::RlimitRttime => Resource::RLIMIT_RTTIME,
+            PosixRlimitType::RlimitSigpending => Resource::RLIMIT_SIGPENDING,
+            PosixRlimitType::RlimitStack => Resource::RLIMIT_STACK,
+        };
+        setrlimit(resource, rlimit.soft(), rlimit.hard()).what(|| format!("set {}", rlimit.typ()))?;
     }
     Ok(())
 }

@@ -13,14 +13,14 @@ use std::fs::File;
 use std::io::{Read, Seek};
 use std::path::Path;
 
-use libcontainer::oci_spec::runtime::{
-    LinuxSeccomp, LinuxSeccompAction as Action, LinuxSeccompArg, LinuxSeccompFilterFlag as Flag,
-    LinuxSeccompOperator as Operator, Spec,
-};
 use libseccomp::error::SeccompError;
 use libseccomp::{ScmpAction, ScmpArgCompare, ScmpCompareOp, ScmpFilterContext, ScmpSyscall};
 use nix::libc;
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use oci_spec::runtime::{
+    LinuxSeccomp, LinuxSeccompAction as Action, LinuxSeccompArg, LinuxSeccompFilterFlag as Flag,
+    LinuxSeccompOperator as Operator, Spec,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Error};

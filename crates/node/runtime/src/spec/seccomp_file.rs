@@ -8,9 +8,7 @@ use std::io::Read;
 use std::path::Path;
 
 use caps::CapsHashSet;
-use libcontainer::oci_spec::runtime::{
-    Arch, LinuxSeccompAction, LinuxSeccompFilterFlag, LinuxSeccompOperator,
-};
+use oci_spec::runtime::{Arch, LinuxSeccompAction, LinuxSeccompFilterFlag, LinuxSeccompOperator};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 

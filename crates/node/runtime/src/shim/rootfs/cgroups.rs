@@ -8,9 +8,9 @@
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
-use libcontainer::oci_spec::runtime::{Capability, Mount, Spec};
 use nix::libc;
 use nix::unistd::symlinkat;
+use oci_spec::runtime::{Capability, Mount, Spec};
 
 use super::mounts::{self, options_of};
 use super::root::Root;

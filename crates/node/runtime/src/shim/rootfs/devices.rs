@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use libcontainer::oci_spec::runtime::{LinuxDevice, LinuxDeviceType};
 use nix::fcntl::{AtFlags, OFlag, openat};
 use nix::libc;
 use nix::sys::stat::{Mode, SFlag, fstat, makedev, mknodat};
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, symlinkat, unlinkat};
+use oci_spec::runtime::{LinuxDevice, LinuxDeviceType};
 
 use super::root::{Kind, Root, clone_file, open_path};
 use crate::error::{Context, Error};

@@ -8,8 +8,7 @@
 //! libcontainer 0.7 ignores the propagation option of each mount, so all volumes get that of the root; it fills `/dev`
 //! even if that is a volume; and it refuses devices outside `/dev`. Its container builder can neither skip nor replace
 //! that step, and repairing the mounts afterwards is too late for the host. So the first process of a container is
-//! set up by `create.rs` and `init.rs`, and libcontainer remains a library for spec types, hooks, rlimits and
-//! AppArmor. `tests/runtime/rootfs` gives the same specs to runc and compares.
+//! set up by `create.rs` and `init.rs`. `tests/runtime/rootfs` gives the same specs to runc and compares.
 //!
 //! # Deliberate differences from runc
 //!
@@ -32,12 +31,12 @@ mod sources;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 
-use libcontainer::oci_spec::runtime::{Linux, LinuxNamespaceType, Spec};
 use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
 use nix::unistd::{chdir, fchdir, pivot_root};
+use oci_spec::runtime::{Linux, LinuxNamespaceType, Spec};
 
 use super::mount_namespace::MountNamespace;
 use crate::cgroup::Cgroups;

@@ -4,10 +4,10 @@
 use std::os::fd::OwnedFd;
 use std::path::Path;
 
-use libcontainer::oci_spec::runtime::{LinuxNamespaceType, Mount};
 use nix::libc;
 use nix::mount::MsFlags;
 use nix::sys::statfs::{PROC_SUPER_MAGIC, fstatfs};
+use oci_spec::runtime::{LinuxNamespaceType, Mount};
 
 use super::options::Options;
 use super::restricted;
