@@ -43,6 +43,7 @@ pub struct Position {
 impl<T: Keyed> Ordered<T> {
     /// Builds the map from entries that are already sorted and unique.
     pub fn from_sorted(entries: Vec<Arc<T>>) -> Self {
+        debug_assert!(entries.is_sorted_by(|a, b| a.key() < b.key()), "entries are sorted and unique");
         let len = entries.len();
         let chunks = entries.chunks(CHUNK_MAX / 2 + CHUNK_MAX / 4).map(|c| Arc::new(c.to_vec())).collect();
         Ordered { chunks: Arc::new(chunks), len }

@@ -62,6 +62,7 @@ impl Cache {
         state.index = index;
         state.undecodable = undecodable;
         state.revision = revision;
+        state.filled_at = revision;
         state.ring_start = revision;
         while let Some(raw) = waiting.pop() {
             if raw.revision > revision {

@@ -55,7 +55,8 @@ impl Index {
         if let Some(entry) = before.filter(|_| old != new)
             && let Some(bucket) = self.buckets.get_mut(old)
         {
-            bucket.objects.remove(entry.key());
+            let removed = bucket.objects.remove(entry.key());
+            debug_assert!(removed.is_some(), "the index has each object under its value");
             if bucket.objects.is_empty() {
                 self.buckets.remove(old);
             }

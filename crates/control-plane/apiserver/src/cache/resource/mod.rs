@@ -199,6 +199,8 @@ pub(super) struct State {
     undecodable: Ordered<Undecodable>,
     index: Index,
     revision: i64,
+    /// The revision at which the objects were read from the store. The feed may have yet to reach it.
+    filled_at: i64,
     ring: VecDeque<Arc<CountedEvent>>,
     ring_bytes: usize,
     /// The weight of the events in the ring and in watchers' queues.
@@ -285,6 +287,11 @@ impl Cache {
         if state.ring_start != until || !matches!(state.phase, Phase::Ready) {
             return false;
         }
+        debug_assert!(
+            events.is_sorted_by_key(|event| event.revision)
+                && events.iter().all(|event| after < event.revision && event.revision <= until),
+            "recalled events fill the gap before the ring, in order"
+        );
         for event in events.into_iter().rev() {
             let event = state.live.count(event);
             state.ring_bytes += event.bytes;

@@ -32,6 +32,11 @@ impl State {
         decoded: Decoded,
         shared: Option<&Value>,
     ) {
+        // The map has this change already, and may have later ones of the same object.
+        if revision <= self.filled_at {
+            return;
+        }
+        debug_assert!(revision >= self.revision, "changes are applied in the order of their revisions");
         let now = match decoded {
             Ok(entry) => entry.map(Arc::new),
             Err(object) => return self.set_undecodable(spec, object, revision),
@@ -47,6 +52,14 @@ impl State {
         if now.is_none() && before.is_none() {
             return;
         }
+        debug_assert!(
+            now.iter().all(|entry| entry.key() == key && entry.revision == revision),
+            "an entry has the key and the revision of its change"
+        );
+        debug_assert!(
+            before.iter().all(|entry| entry.revision < revision),
+            "an object never goes back in time"
+        );
         self.index.update(&spec.form, before.as_ref(), now.as_ref());
         self.publish(spec, Event::new(revision, now, before), shared);
     }
@@ -66,6 +79,10 @@ impl State {
 
     /// Sends an event to the watchers and appends it to the ring.
     pub(super) fn publish(&mut self, spec: &Spec, event: Event, shared: Option<&Value>) {
+        debug_assert!(
+            self.ring.back().map_or(self.ring_start, |last| last.revision) <= event.revision,
+            "the ring is ordered, since a watch searches it for its revision"
+        );
         let event = self.live.count(event);
         self.watchers.dispatch(&spec.form, spec.index, Dispatched { event: &event, shared });
         self.ring_bytes += event.bytes;
@@ -79,6 +96,7 @@ impl State {
     pub(super) fn drop_oldest(&mut self) {
         if let Some(old) = self.ring.pop_front() {
             self.ring_bytes -= old.bytes;
+            debug_assert!(!self.ring.is_empty() || self.ring_bytes == 0, "an empty ring has no weight");
             self.start_ring_at(old.revision);
         }
     }

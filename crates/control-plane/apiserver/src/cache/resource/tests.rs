@@ -178,6 +178,20 @@ async fn restarted(count: usize, filler_bytes: usize) -> (Arc<Cache>, Arc<dyn is
     (cache, store)
 }
 
+#[tokio::test]
+async fn a_feed_that_lags_behind_the_fill_does_not_take_objects_back_in_time() {
+    // The first pod is written at the revisions 2 and 152.
+    let (cache, _store) = restarted(151, 0).await;
+    let old = json!({"kind": "Pod", "apiVersion": "v1", "metadata": {}, "spec": {"nodeName": "n0"}});
+    for key in ["a/p0", "a/deleted-since"] {
+        cache.apply(Raw { key: key.to_owned(), revision: 2, value: Some(old.to_json().into()) });
+    }
+    cache.apply(Raw { key: "a/p1".to_owned(), revision: 2, value: None });
+    let revision = |key| cache.get(key).map(|entry| entry.revision);
+    assert_eq!(["a/p0", "a/p1", "a/deleted-since"].map(revision), [Some(152), Some(3), None]);
+    assert_eq!(resumed(&cache, "", 152), Some(Vec::new()));
+}
+
 fn resumed(cache: &Cache, fields: &str, after: i64) -> Option<Vec<(Change, i64)>> {
     let backlog = cache.watch(selecting(fields), after).ok()?.backlog;
     Some(backlog.iter().map(|(change, event)| (*change, event.revision)).collect())
