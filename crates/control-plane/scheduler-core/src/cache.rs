@@ -109,6 +109,7 @@ impl Cache {
         change(&mut self.nodes[at]);
         let is = &self.nodes[at];
         self.known = self.known + usize::from(is.known) - usize::from(was.known);
+        debug_assert_eq!((is.place, self.place(&is.name)), (at, Some(at)), "a node keeps its name and place");
         if was.known != is.known || was.images != is.images {
             // An image's score depends on how many nodes have it.
             self.memory.clear();
@@ -176,6 +177,10 @@ impl Cache {
     /// Removes a pod from its node and returns its entry.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<PodInfo>> {
         let node = self.pod_node.remove(uid)?;
+        debug_assert!(
+            self.node(&node).is_some_and(|node| node.pods.iter().any(|pod| pod.uid == uid)),
+            "a pod is counted on the node that the index names"
+        );
         let at = *self.by_name.get(&*node)?;
         self.touch(at);
         let pod = self.nodes[at].remove_pod(uid)?;
@@ -255,6 +260,11 @@ impl Cache {
     /// The pods nominated to a node.
     pub fn nominated(&self, node: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
         self.nominations.on(node)
+    }
+    /// The nominated pods that could preempt this one, each with its nominated node.
+    pub(crate) fn nominees_above(&self, pod: &PodInfo) -> impl Iterator<Item = (&PodInfo, &NodeInfo)> {
+        let above = self.nominations.all().filter(|other| other.priority > pod.priority);
+        above.filter_map(|other| Some((&**other, self.node(self.nominated_node(&other.uid)?)?)))
     }
     /// The node that a pod is nominated to.
     pub fn nominated_node(&self, uid: &str) -> Option<&str> {

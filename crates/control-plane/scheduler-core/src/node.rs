@@ -91,6 +91,7 @@ impl NodeInfo {
     }
     /// Adds a pod, which must not be on the node yet.
     pub fn add_pod(&mut self, pod: Arc<PodInfo>) {
+        debug_assert!(self.pods.iter().all(|other| other.uid != pod.uid), "a pod is counted once");
         self.requested.add(&pod.requests);
         self.nonzero_requested.add(&pod.nonzero_requests);
         self.host_ports.extend(pod.host_ports.iter().cloned());
@@ -114,6 +115,11 @@ impl NodeInfo {
                 self.host_ports.swap_remove(at);
             }
         }
+        debug_assert!(
+            !self.pods.is_empty() || (self.requested.is_zero() && self.host_ports.is_empty()),
+            "the last pod leaves nothing counted on {}",
+            self.name
+        );
         Some(pod)
     }
 }

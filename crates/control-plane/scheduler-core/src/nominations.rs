@@ -1,6 +1,6 @@
 //! Nominated pods: pods that wait for preemption to free a node.
 
-use crate::PodInfo;
+use crate::{NodeInfo, PodInfo};
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -43,5 +43,25 @@ impl Nominations {
     /// The node that a pod is nominated to.
     pub fn node_of(&self, uid: &str) -> Option<&str> {
         self.node_of.get(uid).map(String::as_str)
+    }
+}
+
+/// Topology domains that are reserved for nominated pods, as labels of their nodes.
+///
+/// A constraint over zones can make a pod preempt another. If only the nominated node were reserved, the victim's
+/// replacement could start on another node of the zone, and be preempted there, for ever.
+#[derive(Default)]
+pub(crate) struct ReservedDomains<'a>(Vec<(&'a str, &'a str)>);
+
+impl<'a> ReservedDomains<'a> {
+    /// Reserves the domain that a nominated node has for a topology key.
+    pub(crate) fn add(&mut self, node: &'a NodeInfo, key: &str) {
+        self.0.extend(node.labels.get_key_value(key).map(|(key, value)| (&**key, &**value)));
+    }
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+    pub(crate) fn contain(&self, node: &NodeInfo) -> bool {
+        self.0.iter().any(|(key, value)| node.labels.get(*key).is_some_and(|own| own == value))
     }
 }

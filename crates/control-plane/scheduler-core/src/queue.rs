@@ -167,6 +167,7 @@ impl Queue {
         for plugin in &entry.refused_by {
             let key = (*plugin, entry.info.scheduler_name().to_owned());
             let pods = self.refusers.entry(key).or_default();
+            debug_assert!(waits || *pods > 0, "a pod leaves only the counts that it entered");
             *pods = if waits { *pods + 1 } else { pods.saturating_sub(1) };
         }
     }
@@ -188,6 +189,7 @@ impl Queue {
             SubQueue::Gated => self.gated -= 1,
             SubQueue::InFlight => {}
         }
+        self.assert_invariants();
         Some(entry)
     }
     fn put(&mut self, entry: Entry) {
@@ -207,7 +209,19 @@ impl Queue {
             SubQueue::Gated => self.gated += 1,
             SubQueue::InFlight => {}
         }
-        self.entries.insert(uid, entry);
+        let replaced = self.entries.insert(uid, entry);
+        debug_assert!(replaced.is_none(), "a pod is taken out before it is put into a sub-queue");
+        self.assert_invariants();
+    }
+    fn assert_invariants(&self) {
+        debug_assert!(
+            self.active.len() + self.timers.len() + self.gated <= self.entries.len(),
+            "a pod is in one sub-queue at most"
+        );
+        debug_assert!(
+            self.waiting.len() + self.early.len() <= self.timers.len(),
+            "a pod that waits or backs off has a timer"
+        );
     }
 
     /// Adds or updates an unscheduled pod. `meaningful` is true if more than its status changed.

@@ -50,6 +50,13 @@ impl Resources {
         }
         out
     }
+    /// Whether every amount is zero.
+    pub(crate) fn is_zero(&self) -> bool {
+        [self.milli_cpu, self.memory, self.ephemeral_storage]
+            .iter()
+            .chain(self.scalar.values())
+            .all(|n| *n == 0)
+    }
     /// Adds another amount.
     pub fn add(&mut self, other: &Resources) {
         self.milli_cpu += other.milli_cpu;

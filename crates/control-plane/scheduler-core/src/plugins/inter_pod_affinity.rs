@@ -3,6 +3,7 @@
 //! Anti-affinity is symmetric: an existing pod's terms also keep matching pods away.
 
 use crate::framework::{Check, ClusterEvent, Demand, Plugin, Rejection, SCORE_MAX, Score};
+use crate::nominations::ReservedDomains;
 use crate::peers::{PlacedTerm, Query, TermEffect};
 use crate::tally::{AdjustedCounts, CountDeltas, TermCounts};
 use crate::topology::{Domain, NodeDomains};
@@ -40,11 +41,25 @@ struct Demands<'a> {
     cache: &'a Cache,
     /// How many of the nominated pods that were added to the checked node repel this pod. No tally has their terms.
     repelling_nominees: i64,
+    /// The domains of nominated pods that this pod's terms repel.
+    avoided: ReservedDomains<'a>,
+    /// The domains of nominated pods whose terms repel this pod.
+    barred: ReservedDomains<'a>,
     together: Vec<AdjustedCounts<'a>>,
     apart: Vec<AdjustedCounts<'a>>,
     repelling: Vec<AntiAffinityTerm<'a>>,
     /// Whether the pod matches its own affinity terms, so that it may be the first of its group.
     first_of_its_kind: bool,
+}
+
+/// The required anti-affinity terms of `holder` that match `other`.
+fn repelling<'a>(
+    holder: &'a PodInfo,
+    other: &'a PodInfo,
+    cache: &'a Cache,
+) -> impl Iterator<Item = &'a Arc<PlacedTerm>> {
+    let terms = holder.relations.iter().flat_map(|relations| &relations.held);
+    terms.filter(|term| term.bond == TermEffect::Repels && term.peers.matches(other, cache.namespaces()))
 }
 
 impl<'a> Demands<'a> {
@@ -60,10 +75,17 @@ impl<'a> Demands<'a> {
         let repels = |term: &PlacedTerm| {
             term.bond == TermEffect::Repels && term.peers.matches(pod, cache.namespaces())
         };
+        let (mut avoided, mut barred) = (ReservedDomains::default(), ReservedDomains::default());
+        for (nominee, node) in cache.nominees_above(pod) {
+            repelling(pod, nominee, cache).for_each(|term| avoided.add(node, &term.key));
+            repelling(nominee, pod, cache).for_each(|term| barred.add(node, &term.key));
+        }
         Demands {
             pod,
             cache,
             repelling_nominees: 0,
+            avoided,
+            barred,
             together: answers(together),
             apart: answers(relations.map(|r| r.apart.as_slice()).unwrap_or_default()),
             repelling: cache
@@ -78,14 +100,11 @@ impl<'a> Demands<'a> {
         self.together.is_empty()
             && self.apart.is_empty()
             && self.repelling.is_empty()
-            && self.cache.nominations.all().all(|other| self.repelled_by(other).next().is_none())
-    }
-    /// The anti-affinity terms of another pod that match this one.
-    fn repelled_by<'p>(&'p self, other: &'p PodInfo) -> impl Iterator<Item = &'p Arc<PlacedTerm>> {
-        let terms = other.relations.iter().flat_map(|relations| &relations.held);
-        terms.filter(|term| {
-            term.bond == TermEffect::Repels && term.peers.matches(self.pod, self.cache.namespaces())
-        })
+            && self
+                .cache
+                .nominations
+                .all()
+                .all(|other| repelling(other, self.pod, self.cache).next().is_none())
     }
     /// Whether the node satisfies the required affinity terms.
     fn satisfies_affinity(&self, node: &NodeInfo) -> bool {
@@ -103,14 +122,16 @@ impl Check for Demands<'_> {
         if !self.satisfies_affinity(node) {
             return Err(Rejection::unresolvable(NAME, "node(s) didn't match pod affinity rules"));
         }
-        if self.apart.iter().any(|term| term.pods_at(node).is_some_and(|pods| pods > 0)) {
+        if self.avoided.contain(node)
+            || self.apart.iter().any(|term| term.pods_at(node).is_some_and(|pods| pods > 0))
+        {
             return Err(Rejection::new(NAME, "node(s) didn't match pod anti-affinity rules"));
         }
         let holds_off = |term: &AntiAffinityTerm<'_>| {
             let Some(domain) = term.places.domain(node) else { return false };
             i64::from(term.holders.pods_in(domain)) + term.moved.of(domain) > 0
         };
-        if self.repelling_nominees > 0 || self.repelling.iter().any(holds_off) {
+        if self.repelling_nominees > 0 || self.barred.contain(node) || self.repelling.iter().any(holds_off) {
             return Err(Rejection::new(NAME, "node(s) didn't satisfy existing pods anti-affinity rules"));
         }
         Ok(())
@@ -118,7 +139,7 @@ impl Check for Demands<'_> {
     fn shift(&mut self, pod: &PodInfo, node: &NodeInfo, by: i64) {
         let namespaces = self.cache.namespaces();
         if self.cache.nominated_node(&pod.uid).is_some()
-            && self.repelled_by(pod).any(|term| node.labels.contains_key(&term.key))
+            && repelling(pod, self.pod, self.cache).any(|term| node.labels.contains_key(&term.key))
         {
             self.repelling_nominees += by;
         }

@@ -1,6 +1,7 @@
 //! PodTopologySpread: spreads matching pods across zones, nodes or other topology domains.
 
 use crate::framework::{Check, ClusterEvent, Demand, Plugin, Rejection, SCORE_MAX, Score};
+use crate::nominations::ReservedDomains;
 use crate::peers::{DefaultSpread, Relations, Spread, spread};
 use crate::tally::{AdjustedCounts, DomainCounts};
 use crate::{Cache, NodeInfo, PodInfo};
@@ -99,6 +100,7 @@ impl Default for PodTopologySpread {
 }
 
 const NAME: &str = "PodTopologySpread";
+const SKEWED: &str = "node(s) didn't match pod topology spread constraints";
 /// The label that gives each node a domain of its own.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -128,6 +130,8 @@ impl Constraint<'_> {
 struct Constraints<'a> {
     cache: &'a Cache,
     all: Vec<Constraint<'a>>,
+    /// The domains of nominated pods whose constraints count this pod.
+    reserved: ReservedDomains<'a>,
 }
 
 impl Check for Constraints<'_> {
@@ -139,10 +143,10 @@ impl Check for Constraints<'_> {
             };
             let skew = pods + constraint.own - constraint.fewest;
             if skew > constraint.spread.max_skew {
-                return Err(Rejection::new(NAME, "node(s) didn't match pod topology spread constraints"));
+                return Err(Rejection::new(NAME, SKEWED));
             }
         }
-        Ok(())
+        if self.reserved.contain(node) { Err(Rejection::new(NAME, SKEWED)) } else { Ok(()) }
     }
     fn shift(&mut self, pod: &PodInfo, node: &NodeInfo, by: i64) {
         for constraint in &mut self.all {
@@ -184,7 +188,13 @@ impl Plugin for PodTopologySpread {
                 Some(constraint)
             })
             .collect();
-        Ok(if all.is_empty() { Demand::nothing() } else { Demand::check(Constraints { cache, all }) })
+        let mut reserved = ReservedDomains::default();
+        for (nominee, node) in cache.nominees_above(pod) {
+            let counting = constraints(nominee, true).filter(|it| it.query.counts(pod, cache.namespaces()));
+            counting.for_each(|spread| reserved.add(node, &spread.query.key));
+        }
+        let is_free = all.is_empty() && reserved.is_empty();
+        Ok(if is_free { Demand::nothing() } else { Demand::check(Constraints { cache, all, reserved }) })
     }
     fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, nodes: &[&NodeInfo]) -> Option<Score<'a>> {
         let compared = |node: &NodeInfo| {
@@ -247,6 +257,8 @@ impl Plugin for PodTopologySpread {
             // Removing a pod from a full domain helps, as does adding one to the emptiest.
             ClusterEvent::PodAssigned(other) | ClusterEvent::PodRemoved(other) => {
                 required.any(|spread| spread.query.may_count(other))
+                    // The reservation of a nominated pod ends when that pod is bound, too.
+                    || constraints(other, true).any(|spread| spread.query.may_count(pod))
             }
             ClusterEvent::StorageChanged | ClusterEvent::ClassChanged => false,
         }

@@ -231,3 +231,29 @@ fn anti_affinity_of_a_nominated_pod_repels_lower_priority_pods() {
     assert_eq!(decide(&mut cache, &cpu_pod("lower", "100m", 5, json!({}))), Err(repelled.into()));
     assert_eq!(decide(&mut cache, &cpu_pod("higher", "100m", 10, json!({}))), Ok("a".into()));
 }
+
+#[test]
+fn a_nominated_pod_reserves_its_zone_against_pods_that_it_would_preempt_again() {
+    let in_zone = |name, zone| node(name, json!({"metadata": {"labels": {"zone": zone}}}));
+    let term = json!({"topologyKey": "zone", "labelSelector": {}});
+    let alone =
+        json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
+    let even = json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone",
+        "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}}]});
+    let plain = json!({});
+    for (of_nominee, of_other, reason) in [
+        (&plain, &alone, "didn't match pod anti-affinity rules"),
+        (&alone, &plain, "didn't satisfy existing pods anti-affinity rules"),
+        (&even, &plain, "didn't match pod topology spread constraints"),
+    ] {
+        let mut cache = cluster(&[in_zone("a", "z0"), in_zone("b", "z0"), in_zone("c", "z1")]);
+        cache.nominations.set("a", Arc::new(cpu_pod("nominee", "100m", 9, of_nominee.clone())));
+        let mut on = |node: &str, priority| {
+            let spec = isopod_fixtures::merged(json!({"nodeSelector": {"name": node}}), of_other);
+            decide(&mut cache, &cpu_pod("other", "100m", priority, spec))
+        };
+        assert!(on("b", 5).is_err_and(|message| message.contains(reason)), "{reason}");
+        assert_eq!(on("c", 5), Ok("c".into()), "another zone is free");
+        assert_eq!(on("b", 9), Ok("b".into()), "a pod of the same priority cannot be preempted");
+    }
+}

@@ -69,13 +69,7 @@ fn placed(world: &World) -> Vec<Placed<'_>> {
 
 /// The constraints that no preemption can satisfy.
 fn admits(pod: &Pod, node: &Node, placed: &[Placed<'_>], world: &World) -> bool {
-    let is_reserved = world.objects.all::<Pod>().any(|other| {
-        other.status().nominated_node_name() == node.name()
-            && other.spec().node_name().is_empty()
-            && other.uid() != pod.uid()
-            && priority(other) >= priority(pod)
-    });
-    !is_reserved
+    !world.objects.all::<Pod>().any(|other| reserves(other, (pod, node), world))
         && (!node.spec().unschedulable() || tolerates_cordon(pod))
         && tolerates(pod, node)
         && selects(pod, node)
@@ -84,19 +78,43 @@ fn admits(pod: &Pod, node: &Node, placed: &[Placed<'_>], world: &World) -> bool 
         && has_affinity(pod, node, placed, world)
 }
 
+/// Whether the nomination of `nominee` keeps a pod off a node: off the nominated node, or off a domain in which the
+/// nominee would have to preempt that pod.
+fn reserves(nominee: &Pod, (pod, node): Placed<'_>, world: &World) -> bool {
+    let Some(nominated) = world.objects.get::<Node>("", nominee.status().nominated_node_name()) else {
+        return false;
+    };
+    if !nominee.spec().node_name().is_empty() || nominee.uid() == pod.uid() {
+        return false;
+    }
+    let counts = |spread: &TopologySpreadConstraint| {
+        share_domain(nominated, node, spread.topology_key()) && spread_counts(spread, nominee, pod)
+    };
+    let conflicts = || {
+        repels((nominee, nominated), (pod, node), world)
+            || repels((pod, node), (nominee, nominated), world)
+            || hard_spreads(nominee).any(counts)
+    };
+    (nominated.name() == node.name() && priority(nominee) >= priority(pod))
+        || (priority(nominee) > priority(pod) && conflicts())
+}
+
+fn repels((owner, at): Placed<'_>, (other, on): Placed<'_>, world: &World) -> bool {
+    let terms =
+        owner.spec().affinity().pod_anti_affinity().required_during_scheduling_ignored_during_execution();
+    terms
+        .iter()
+        .any(|term| share_domain(at, on, term.topology_key()) && term_selects(term, owner, other, world))
+}
+
 fn has_room(pod: &Pod, node: &Node, placed: &[Placed<'_>], world: &World) -> bool {
     let ports = HostPort::all_of(pod.spec());
     let mut taken = neighbours(pod, node, placed).flat_map(|other| HostPort::all_of(other.spec()));
-    let repels = |(owner, at): Placed<'_>, (other, on): Placed<'_>| {
-        let terms =
-            owner.spec().affinity().pod_anti_affinity().required_during_scheduling_ignored_during_execution();
-        terms
-            .iter()
-            .any(|term| share_domain(at, on, term.topology_key()) && term_selects(term, owner, other, world))
-    };
     has_resources(pod, node, placed)
         && !taken.any(|taken| ports.iter().any(|port| port.conflicts(&taken)))
-        && !placed.iter().any(|other| repels((pod, node), *other) || repels(*other, (pod, node)))
+        && !placed
+            .iter()
+            .any(|other| repels((pod, node), *other, world) || repels(*other, (pod, node), world))
         && hard_spreads(pod).all(|spread| keeps_spread(pod, spread, node, placed, world))
 }
 
@@ -199,6 +217,18 @@ fn hard_spreads(pod: &Pod) -> impl Iterator<Item = &TopologySpreadConstraint> {
         .filter(|spread| spread.when_unsatisfiable().text() == "DoNotSchedule")
 }
 
+/// Whether a constraint of `owner` counts `other`.
+fn spread_counts(spread: &TopologySpreadConstraint, owner: &Pod, other: &Pod) -> bool {
+    let (own, theirs) = (owner.metadata().labels(), other.metadata().labels());
+    other.namespace() == owner.namespace()
+        && !other.metadata().is_deleting()
+        && spread.label_selector().if_set().is_some_and(|selector| labels::matches(selector, theirs))
+        && spread
+            .match_label_keys()
+            .iter()
+            .all(|key| own.get(key).is_none_or(|value| theirs.get(key) == Some(value)))
+}
+
 fn keeps_spread(
     pod: &Pod,
     spread: &TopologySpreadConstraint,
@@ -206,17 +236,7 @@ fn keeps_spread(
     placed: &[Placed<'_>],
     world: &World,
 ) -> bool {
-    let own = pod.metadata().labels();
-    let counts = |other: &Pod| {
-        let theirs = other.metadata().labels();
-        other.namespace() == pod.namespace()
-            && !other.metadata().is_deleting()
-            && spread.label_selector().if_set().is_some_and(|selector| labels::matches(selector, theirs))
-            && spread
-                .match_label_keys()
-                .iter()
-                .all(|key| own.get(key).is_none_or(|value| theirs.get(key) == Some(value)))
-    };
+    let counts = |other: &Pod| spread_counts(spread, pod, other);
     let is_eligible = |node: &&Node| {
         hard_spreads(pod).all(|any| domain(node, any.topology_key()).is_some())
             && (spread.node_affinity_policy().text() == "Ignore" || selects(pod, node))
