@@ -188,7 +188,7 @@ impl Pass {
 
     /// Records the finished pods. Failures that the policy ignores delay their replacement too.
     pub(super) fn observe(&self, backoff: &mut Backoff) {
-        for pod in &self.pods {
+        for pod in self.pods.iter().filter(|pod| self.counts(pod)) {
             if pods::phase(pod) == PodPhase::Succeeded {
                 backoff.succeeded(pod);
             } else if self.is_failed(pod) {

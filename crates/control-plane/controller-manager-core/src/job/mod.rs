@@ -229,8 +229,15 @@ impl Pass {
 
     /// Whether a finished pod is in neither the counters nor the uncounted lists yet.
     fn is_new_end(&self, pod: &Pod, known: &BTreeSet<String>) -> bool {
-        let counts = !self.is_indexed() || self.valid_index(pod).is_some();
-        counts && is_tracked(pod) && !known.contains(pod.uid()) && !self.released.contains(pod.uid())
+        self.counts(pod)
+            && is_tracked(pod)
+            && !known.contains(pod.uid())
+            && !self.released.contains(pod.uid())
+    }
+
+    /// Whether the end of a pod matters. In an Indexed Job, that of a pod without a valid index does not.
+    fn counts(&self, pod: &Pod) -> bool {
+        !self.is_indexed() || self.valid_index(pod).is_some()
     }
 
     fn count(&mut self) {

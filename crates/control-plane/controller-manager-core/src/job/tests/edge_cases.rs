@@ -145,6 +145,21 @@ fn the_later_of_two_failures_of_an_index_sets_its_back_off() {
 }
 
 #[test]
+fn a_failed_pod_without_an_index_delays_no_pod_of_an_indexed_job() {
+    let mut w = world(json!({"completionMode": "Indexed", "completions": 2}));
+    w.settle();
+    let mut stray = w.pods[0].clone();
+    stray.metadata_mut().set(ObjectMeta::NAME, "stray");
+    stray.metadata_mut().set(ObjectMeta::UID, "stray");
+    stray.metadata_mut().remove(ObjectMeta::ANNOTATIONS);
+    w.pods.push(stray);
+    w.end("stray", "Failed", 1);
+    w.spec().set(JobSpec::PARALLELISM, 2);
+    w.settle();
+    assert_eq!((w.pods_created, w.status().failed()), (2, 0), "{}", w.log);
+}
+
+#[test]
 fn an_index_in_back_off_is_not_overtaken() {
     let mut w = world(json!({"completionMode": "Indexed", "completions": 3, "backoffLimitPerIndex": 1}));
     w.settle();
