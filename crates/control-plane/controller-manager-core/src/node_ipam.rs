@@ -122,6 +122,7 @@ impl Pool {
         let free = (self.next..count).chain(0..self.next).find(|index| !self.used.contains(index))?;
         self.used.insert(free);
         self.next = (free + 1) % count;
+        debug_assert!(self.cluster.covers(self.nth(free)), "a pod CIDR is part of the cluster CIDR");
         Some(self.nth(free))
     }
 }

@@ -5,6 +5,7 @@
 //! status update.
 
 mod action;
+mod invariants;
 mod observation;
 mod write;
 

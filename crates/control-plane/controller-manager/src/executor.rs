@@ -84,6 +84,7 @@ impl Executor {
     pub(crate) async fn run(&self, mut plan: Plan, observer: &dyn Observer) -> SyncResult {
         let mut finished = SyncResult::default();
         loop {
+            plan.assert_invariants();
             observer.starting(&plan);
             finished.observations.append(&mut plan.observations);
             let mut outcome = Outcome::default();

@@ -77,6 +77,7 @@ impl State {
         let dead = history.dead(self.compacted);
         let freed: usize = versions[..dead].iter().map(|record| record.size()).sum();
         if dead == versions.len() {
+            debug_assert!(history.live().is_none(), "compaction never removes a live key");
             self.keys.remove(&record.key);
         } else {
             history.drop_oldest(dead);

@@ -40,6 +40,7 @@ impl Lessor {
         if let Some((_, queued)) = self.deadlines.remove(&id) {
             self.queue.remove(&(queued, id));
         }
+        debug_assert_eq!(self.queue.len(), self.deadlines.len(), "each lease is queued once");
     }
 
     /// A lease's remaining TTL; `None` if it is unknown, zero if it has expired. An expired lease is never renewed,

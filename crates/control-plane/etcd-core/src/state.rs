@@ -131,6 +131,8 @@ impl State {
             self.revision == before || self.revision == before + 1,
             "a command makes one revision at most"
         );
+        debug_assert!(self.compacted <= self.revision, "only the past is compacted");
+        debug_assert!(self.live_keys <= self.keys.len(), "a live key has a history");
         Ok(Applied { reply, changed: (self.revision > before).then_some(before + 1) })
     }
 

@@ -243,6 +243,19 @@ impl State {
             kv.key = history.latest().key.clone();
         }
         let record = Arc::new(Record::new(kv, writer.sub, value));
+        debug_assert!(
+            self.log.back().is_none_or(|last| last.revision() < record.revision()),
+            "changes are logged in the order of their revisions"
+        );
+        debug_assert!(
+            match history.as_ref().and_then(|history| history.live()) {
+                Some(_) if record.is_tombstone() => true,
+                Some(live) =>
+                    (record.version, record.create_revision) == (live.version + 1, live.create_revision),
+                None => (record.version, record.create_revision) == (1, record.mod_revision),
+            },
+            "a version follows on from the key's live one, and only a live key is deleted"
+        );
         writer.sub += 1;
         self.size += record.size();
         self.usage.append(history.as_ref().map(|history| &**history.latest()), &record);

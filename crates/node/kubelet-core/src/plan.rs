@@ -7,6 +7,7 @@
 //!
 //! Unlike upstream, images are inspected or pulled while the sandbox and volumes are still being set up.
 
+mod invariants;
 mod running;
 mod start;
 
@@ -155,6 +156,9 @@ pub fn plan(input: &Input<'_>, memory: &mut Memory) -> Plan {
         planner.keep_running();
     }
     planner.remove_dead();
+    if cfg!(debug_assertions) {
+        invariants::assert_of(&planner.out, input);
+    }
     planner.out
 }
 

@@ -77,6 +77,13 @@ pub fn status(
         let early = is_terminal_phase(phase) && !plan.progress.has_stopped();
         if early { before } else { phase }
     };
+    debug_assert!(
+        is_terminal_phase(before)
+            || !is_terminal_phase(phase)
+            || !all.iter().any(|it| it.state().running().is_set()),
+        "a pod does not end while a container is reported as running"
+    );
+    debug_assert!(all.iter().all(|it| !it.name().is_empty()), "a container's status has its name");
     let sandbox = sandbox_state(input, memory);
     let old = previous.conditions().as_slice();
     let mut list = conditions::conditions(pod, &all, phase, sandbox, plan.restarting_all, old, input.now);

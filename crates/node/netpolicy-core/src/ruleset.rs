@@ -237,6 +237,7 @@ fn isolation<'a>(
 ) -> Vec<IsolatedPod<'a>> {
     let mut out = Vec::new();
     for key in local {
+        debug_assert!(pods.get(key).is_some_and(|pod| pod.local), "the index has only this node's pods");
         let Some(pod) = pods.get(key) else { continue };
         for direction in Direction::ALL {
             let selecting = within(policies, &key.0).filter(|(_, p)| p.isolates(&pod.labels, direction));
@@ -277,7 +278,10 @@ fn rules(
     if rules.chains.is_empty() {
         return rules;
     }
-    let name = |kind: &Kind| groups.get(kind).map(Group::name).unwrap_or_default();
+    let name = |kind: &Kind| {
+        debug_assert!(groups.contains_key(kind), "every set that a rule refers to exists");
+        groups.get(kind).map(Group::name).unwrap_or_default()
+    };
     for ((direction, _), (key, policy)) in active {
         for family in families {
             let (chain, body) = (policy.chain(*direction), policy.body(*direction));

@@ -182,6 +182,10 @@ impl Ruleset {
         }
         for (key, before) in before {
             let after = self.effective(&key);
+            debug_assert!(
+                self.claims.get(&key).and_then(|claims| claims.of(&owner)) == elements.get(&key),
+                "a Service claims exactly its own elements"
+            );
             if before != after {
                 self.note(key, before, after);
             }
@@ -196,6 +200,7 @@ impl Ruleset {
         self.touched.entry(key).or_insert(before);
         if let Some(chain) = before.as_ref().and_then(OnDemand::of) {
             let count = self.used.entry(chain).or_default();
+            debug_assert!(*count > 0, "an effective element was counted as a user of its chain");
             *count = count.saturating_sub(1);
             if *count == 0 {
                 self.used.remove(&chain);
@@ -243,6 +248,10 @@ impl Ruleset {
                 }
             }
         }
+        debug_assert!(
+            self.used.keys().all(|chain| self.installed.contains(chain)),
+            "every chain that an element refers to exists"
+        );
         elements.extend(adds);
         Transaction { structure, elements, full: false, stale_affinity }
     }
