@@ -314,6 +314,29 @@ mod tests {
     }
 
     #[test]
+    fn kubelet_cannot_make_its_node_an_ingress_node() {
+        let plain = || node("n1", json!({}), json!({}));
+        let labelled = |value: &str| node("n1", json!({isopod_api::keys::INGRESS_NODE: value}), json!({}));
+        assert!(crate::rbac::ingress_node::is_chosen(&labelled("true")));
+        let update = |old, subresource| Change {
+            name: "n1",
+            subresource,
+            ..Change::update("nodes", old, labelled("true"))
+        };
+        for change in [
+            Change::create("nodes", labelled("true")),
+            update(plain(), ""),
+            update(plain(), "status"),
+            update(labelled("false"), ""),
+        ] {
+            let verdict = as_node(Change { namespace: "", ..change });
+            assert!(verdict.contains("labels: node-restriction.kubernetes.io/isopod-ingress"), "{verdict}");
+        }
+        let kept = Change { namespace: "", ..update(labelled("true"), "status") };
+        assert_eq!(as_node(kept), "ok", "a kubelet may keep the label that an administrator has set");
+    }
+
+    #[test]
     fn kubelet_cannot_set_its_pod_cidrs() {
         let with = |spec: Value| node("n1", json!({}), json!({"spec": spec}));
         let why = "is not allowed to set the addresses of its pods, podCIDRs";

@@ -111,11 +111,6 @@ mod tests {
     }
 
     #[test]
-    fn kubelet_cannot_set_the_ingress_node_label() {
-        assert!(isopod_rules::node::is_forbidden_label(INGRESS_NODE));
-    }
-
-    #[test]
     fn ingress_references_its_tls_and_auth_secrets() {
         let ingress = |users: &str| {
             json!({"metadata": {"name": "web", "annotations": {"nginx.ingress.kubernetes.io/auth-secret": users}},

@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use crate::support::{Certificates, TestServer};
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use isopod_etcd::{AuthToken, TokenOptions};
 use isopod_kv::grpc::{self, method, unary};
 use isopod_kv::{
@@ -204,7 +206,11 @@ async fn jwt_tokens_are_valid_until_the_auth_revision_changes() {
     let token = login(&served, "word").await.unwrap().token;
     assert_eq!(token.split('.').count(), 3);
     put_with(&served, &token).await.unwrap();
-    let forged = format!("{}x", &token[..token.len() - 1]);
+    // A well-formed signature of the same length, so that only its verification can refuse the token.
+    let (claims, signature) = token.rsplit_once('.').unwrap();
+    let mut signature = URL_SAFE_NO_PAD.decode(signature).unwrap();
+    *signature.last_mut().unwrap() ^= 1;
+    let forged = format!("{claims}.{}", URL_SAFE_NO_PAD.encode(signature));
     assert_eq!(put_with(&served, &forged).await.unwrap_err().code(), Code::Unauthenticated);
     assert_eq!(put_with(&served, "no.1").await.unwrap_err().code(), Code::Unauthenticated);
     // A restart does not matter; a member that only verifies issues none.
