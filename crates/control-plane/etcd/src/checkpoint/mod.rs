@@ -76,6 +76,20 @@ mod tests {
     use crate::member::{Membership, Shared};
     use crate::storage::{SimStorage, Storage};
 
+    #[test]
+    fn a_checkpoint_that_is_compacted_beyond_its_revision_is_corrupt() {
+        for (compacted, is_valid) in [(5, true), (6, false)] {
+            let header =
+                isopod_etcd_core::Header { index: 1, term: 1, revision: 5, compacted, ..Default::default() };
+            let state = isopod_etcd_core::Restore::new(header).finish();
+            let shared = Shared::new(state, Membership::new([]), (1, 2), Config::new("test"));
+            let storage: Arc<dyn Storage> = Arc::new(SimStorage::default());
+            write(&storage, &Arc::new(shared), &mut Unthrottled).expect("a disk in memory");
+            let is_corrupt = matches!(load_file(&storage, &file_name(1), 0), Err(OpenError::Corrupt { .. }));
+            assert_eq!(is_corrupt, !is_valid, "compacted at {compacted}");
+        }
+    }
+
     /// A checkpoint large enough to be read on two threads loads completely, and corruption anywhere is detected.
     #[test]
     fn large_checkpoint_loads_and_its_corruption_is_detected() {

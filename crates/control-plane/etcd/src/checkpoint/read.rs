@@ -106,6 +106,9 @@ fn load_from(
     {
         return Err(corrupt(PRELUDE_BYTES as u64, "invalid log position"));
     }
+    if state.compacted > state.revision {
+        return Err(corrupt(PRELUDE_BYTES as u64, "compacted beyond its revision"));
+    }
     let mut restore = Restore::new(state);
     let mut records = 0;
     loop {
