@@ -276,7 +276,8 @@ mod tests {
             std::future::ready(Ok::<_, std::convert::Infallible>(response))
         });
         let executor = Executor::new(kube::Client::new(server, "d"), "test");
-        let pod = |name: &str| Pod::from_json(json!({"metadata": {"namespace": "d", "name": name}}));
+        let pod =
+            |name: &str| Pod::from_json(json!({"metadata": {"namespace": "d", "name": name, "uid": name}}));
         for (guarded, fails) in [("written", false), ("owner", true)] {
             let delete = Action::delete(&pod("written")).guarded(alive(&pod(guarded)));
             let plan = Plan { steps: vec![Step::One(delete)], ..Plan::nothing() };

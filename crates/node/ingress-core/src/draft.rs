@@ -31,7 +31,12 @@ impl Draft {
     /// The table as it is now.
     #[must_use]
     pub fn table(&self) -> Table {
-        self.builder.table.clone()
+        let table = &self.builder.table;
+        debug_assert!(
+            table.tcp.keys().all(|port| !table.plain.contains_key(port) && !table.secure.contains_key(port)),
+            "a port serves either TCP or HTTP and TLS"
+        );
+        table.clone()
     }
 
     /// Updates the table for an Ingress that changed from `old` to `new`, and returns its status and warnings. Reads

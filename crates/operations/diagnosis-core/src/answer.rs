@@ -78,6 +78,8 @@ pub struct Step {
 
 impl Step {
     fn new(verdict: Verdict, cause: Option<Cause>, subject: Option<Subject>, message: String) -> Self {
+        debug_assert!(!message.is_empty(), "a step says what it found");
+        debug_assert!(subject.as_ref().is_none_or(|it| !it.kind.is_empty()), "a step's subject has a kind");
         let (pods, details, fix) = Default::default();
         Step { verdict, cause, subject, message, pods, details, fix, hint: None }
     }

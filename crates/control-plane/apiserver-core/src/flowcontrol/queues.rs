@@ -183,6 +183,7 @@ impl<T> Queues<T> {
 
     /// Dispatches the next request and assigns its seats. `None` if no request is waiting or it does not fit.
     pub fn next(&mut self, limit: u32) -> Option<(Ticket, T)> {
+        debug_assert_eq!(self.waiting, self.queues.iter().map(|queue| queue.waiting.len()).sum::<usize>());
         if self.waiting == 0 {
             return None;
         }
@@ -201,6 +202,10 @@ impl<T> Queues<T> {
 
     /// Releases the seats of a request that ran for `seconds`.
     pub fn finish(&mut self, ticket: Ticket, seconds: f64) {
+        debug_assert!(
+            self.queues[ticket.queue].running > 0 && self.seats_in_use >= ticket.width,
+            "only a running request releases seats, and only once"
+        );
         self.seats_in_use = self.seats_in_use.saturating_sub(ticket.width);
         self.running = self.running.saturating_sub(1);
         let queue = &mut self.queues[ticket.queue];

@@ -33,6 +33,7 @@ impl DevicesInUse {
             let id = id(result);
             let holding = self.0.entry(id.clone()).or_default();
             let number = if result.share_id().is_some() { &mut holding.shares } else { &mut holding.claims };
+            debug_assert!(is_in || *number > 0, "only an allocation that was counted is released");
             *number = if is_in { *number + 1 } else { number.saturating_sub(1) };
             if result.share_id().is_some() {
                 for (name, takes) in result.consumed_capacity().iter() {

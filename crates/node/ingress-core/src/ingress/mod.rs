@@ -50,6 +50,10 @@ impl Counts {
     }
 
     fn remove(&mut self, ingress: &Item<'_>) {
+        debug_assert!(
+            self.all > 0 && self.secure >= usize::from(asks_for_tls(ingress)),
+            "the Ingress was counted"
+        );
         self.all = self.all.saturating_sub(1);
         self.secure = self.secure.saturating_sub(usize::from(asks_for_tls(ingress)));
     }

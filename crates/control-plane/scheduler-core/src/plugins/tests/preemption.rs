@@ -239,7 +239,8 @@ fn a_nominated_pod_reserves_its_zone_against_pods_that_it_would_preempt_again() 
     let alone =
         json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}});
     let even = json!({"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "zone",
-        "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}}]});
+        "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": {"matchExpressions": [{"key": "a", "operator": "DoesNotExist"}]}}]});
     let plain = json!({});
     for (of_nominee, of_other, reason) in [
         (&plain, &alone, "didn't match pod anti-affinity rules"),
