@@ -12,13 +12,13 @@
 //!
 //! The order matters: set the cgroup and OOM score while the host's files are still visible; close the shim's
 //! descriptors; enter all namespaces in one call; and only then start a process that the container can see.
-#![allow(unsafe_code, reason = "fork, pidfd_open and closing descriptors by number")]
+#![allow(unsafe_code, reason = "fork and closing descriptors by number")]
 
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs::File;
 use std::io::{BufReader, Seek, Write};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::Path;
 
 use nix::fcntl::{OFlag, open};
@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 
 use super::create::{Report, Stdio, in_child_of, report};
 use super::error::{FailedTo, ShimError};
-use super::fork::{Relation, close_all_but, continue_in_sibling, fork_into};
+use super::fork::{Relation, close_all_but, continue_in_sibling, fork_into, open_pidfd};
 use super::init::{MESSAGE_CHARS_MAX, clone_flag};
 use super::keyring::Keyring;
 use super::process::{self, PreparedProcess, ProcessSettings, process_of};
@@ -182,14 +182,6 @@ impl Target {
         keyring.join()?;
         Err(PreparedProcess::new(settings, filter.as_ref(), tty)?.execute(program))
     }
-}
-
-pub(super) fn open_pidfd(pid: i32) -> nix::Result<OwnedFd> {
-    // SAFETY: a system call that makes a descriptor.
-    let pidfd = nix::Error::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
-    let number = i32::try_from(pidfd).unwrap_or(-1);
-    // SAFETY: the descriptor was just made for us.
-    Ok(unsafe { OwnedFd::from_raw_fd(number) })
 }
 
 /// Allocates nothing, and uses `write`, which every seccomp profile that lets a program print allows.

@@ -7,7 +7,7 @@
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::fs::File;
-use std::os::fd::{AsRawFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
 use std::ptr::{null, null_mut};
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -117,4 +117,12 @@ pub(super) unsafe fn close_all_but(kept: &mut [Option<RawFd>]) -> nix::Result<()
         first = first.max(next.saturating_add(1));
     }
     Ok(())
+}
+
+pub(super) fn open_pidfd(pid: i32) -> nix::Result<OwnedFd> {
+    // SAFETY: a system call that makes a descriptor.
+    let pidfd = nix::Error::result(unsafe { libc::syscall(libc::SYS_pidfd_open, pid, 0) })?;
+    let number = i32::try_from(pidfd).unwrap_or(-1);
+    // SAFETY: the descriptor was just made for us.
+    Ok(unsafe { OwnedFd::from_raw_fd(number) })
 }

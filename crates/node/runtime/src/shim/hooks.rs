@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use oci_spec::runtime::{ContainerState, Hook, State};
 
-use super::exec::open_pidfd;
+use super::fork::open_pidfd;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HookError {
