@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::fs::File;
 use std::io::{BufRead, BufReader, ErrorKind, Read};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -263,6 +263,14 @@ impl Binaries {
         if has_digest(path, digest) { Ok(()) } else { copy(&self.path(digest), path) }
     }
 
+    /// Like [`Binaries::install`], for the binary that this process runs. Clients wait meanwhile, so the file is not read
+    /// if it is the running one, which the kernel lets nobody change.
+    pub(super) fn reinstall_own(&self, digest: &Digest, path: &Path) -> Result<()> {
+        let inode = |path: &Path| std::fs::metadata(path).map(|file| (file.dev(), file.ino())).ok();
+        let is_running = inode(path).is_some_and(|file| Some(file) == inode(Path::new(OWN)));
+        if is_running { Ok(()) } else { self.install(digest, path) }
+    }
+
     /// Removes all binaries but these.
     pub(super) fn prune<'a>(&self, keep: impl IntoIterator<Item = &'a Digest>) {
         let keep: Vec<String> = keep.into_iter().map(Digest::file_name).collect();
@@ -311,6 +319,18 @@ mod tests {
         // The third example of FIPS 180-2, appendix B.
         let expected = Digest::parse("cdc76e5c9914fb9281a1c7e284d73e67f1809a48a497200e046d39ccc7112cd0")?;
         assert_eq!(Digest::of(std::io::repeat(b'a').take(1_000_000))?, (expected, 1_000_000));
+        Ok(())
+    }
+
+    #[test]
+    fn a_rollback_reads_the_installed_file_only_if_it_is_not_the_running_one() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let (store, file) = (Binaries::open(directory.path())?, directory.path().join("isopod"));
+        // No file has this digest, so whatever is compared with it is replaced, which fails.
+        let digest = Digest::parse(&"0".repeat(64))?;
+        store.reinstall_own(&digest, Path::new(OWN))?;
+        std::fs::write(&file, elf(1, [62, 0]))?;
+        assert!(store.reinstall_own(&digest, &file).is_err());
         Ok(())
     }
 

@@ -142,7 +142,7 @@ pub(super) async fn run(data_dir: &Path, mut switch: Switch) -> Result<()> {
     if let Some(error) = &failure {
         error!(error, "upgrade failed, returning to the previous binary");
         // The file differs if the new binary was installed by hand before the upgrade.
-        if let Err(error) = store.install(&switch.previous, &program) {
+        if let Err(error) = store.reinstall_own(&switch.previous, &program) {
             error!(error = format_error(&error), "failed to restore the previous binary");
             program = store.path(&switch.previous);
         }
