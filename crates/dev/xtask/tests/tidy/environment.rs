@@ -1,7 +1,7 @@
 //! No component reads the environment: its configuration alone decides what it does, and a leftover switch is found.
 //! Commands do so only in the files that are listed here.
 
-use super::{check, root};
+use super::check;
 use std::path::Path;
 
 /// Who may: the binary, what serves building and testing, and the shim, whose processes become those of containers.
@@ -28,7 +28,7 @@ const ALLOWED_FILES: [&str; 15] = [
 ];
 
 fn is_library_source(path: &Path) -> bool {
-    let path = path.strip_prefix(root()).expect("a file of the workspace").to_string_lossy();
+    let path = path.to_string_lossy();
     path.starts_with("crates/")
         && path.contains("/src/")
         && !ALLOWED_DIRECTORIES.iter().any(|place| path.starts_with(place))

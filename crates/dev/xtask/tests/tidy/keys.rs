@@ -1,6 +1,6 @@
 //! isopod's own labels and annotations are spelt only where they are declared, so that the reference page has them all.
 
-use super::{check, root};
+use super::check;
 
 /// The module that declares them.
 const KEYS: &str = "crates/protocols/api/src/keys/";
@@ -27,10 +27,9 @@ fn product_code_spells_own_keys_only_in_their_module() {
     assert_eq!(line_with_key("// isopod.io/a\nformat!(\"b.isopod.dev/{c}\")"), Some(2));
     assert_eq!(line_with_key("mod tests {\n\"isopod.io/a\""), None);
     assert!(is_product("crates/node/dns/src/lib.rs") && !is_product("crates/node/dns/src/tests.rs"));
-    let root = root();
     for extension in ["rs", "js", "json", "txt", "yaml", "sh"] {
         check(extension, |path, text| {
-            let path = path.strip_prefix(&root).expect("a file of the workspace").to_string_lossy();
+            let path = path.to_string_lossy();
             if !is_product(&path) || path.starts_with(KEYS) {
                 return None;
             }

@@ -43,7 +43,8 @@ fn leads_somewhere(page: &Path, target: &str) -> bool {
 #[test]
 fn markdown_links_resolve() {
     check("md", |page, text| {
-        let dead: Vec<&str> = links(text).filter(|target| !leads_somewhere(page, target)).collect();
+        let dead: Vec<&str> =
+            links(text).filter(|target| !leads_somewhere(&root().join(page), target)).collect();
         (!dead.is_empty()).then(|| format!("nothing is at {}", dead.join(", ")))
     });
 }

@@ -15,7 +15,7 @@ const OWNERS: &[(&str, &str)] = &[
 #[test]
 fn shared_mechanisms_are_not_copied() {
     check("rs", |path, text| {
-        let path = path.to_str()?.rsplit_once("/crates/")?.1;
+        let path = path.to_str()?.strip_prefix("crates/")?;
         if !path.contains("/src/") || path.starts_with("dev/") || path.ends_with("tests.rs") {
             return None;
         }

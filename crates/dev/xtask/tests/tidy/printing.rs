@@ -1,7 +1,7 @@
 //! Commands print with the macros of `isopod-cli`. Those of the standard library have the same names, and panic when
 //! the reader of a pipe has exited.
 
-use super::{check, files};
+use super::{check, files, root};
 
 #[test]
 fn command_crates_print_with_the_macros_of_isopod_cli() {
@@ -10,7 +10,7 @@ fn command_crates_print_with_the_macros_of_isopod_cli() {
             return None;
         }
         let mut sources = Vec::new();
-        files(&path.with_file_name("src"), "rs", &mut sources);
+        files(&root().join(path).with_file_name("src"), "rs", &mut sources);
         let code: String =
             sources.iter().map(|path| std::fs::read_to_string(path).expect("a text")).collect();
         let prints = code.contains("print!(") || code.contains("println!(");
