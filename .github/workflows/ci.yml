@@ -15,34 +15,25 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  check:
-    name: ${{ matrix.targets }}
-    strategy:
-      fail-fast: false
-      matrix:
-        include:
-          - {targets: lint, cache: lint}
-          - {targets: licences audit}
-          - {targets: lint-scripts docs}
+  audit:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 15
     container: rust:1.95.0-bookworm
     steps:
       - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-        with:
-          cache: ${{ matrix.cache }}
-      - run: make --keep-going ${{ matrix.targets }}
+      - run: make audit
 
   test:
-    name: ${{ matrix.target }} (${{ matrix.runner }})
+    name: ${{ matrix.runner }}
     strategy:
       fail-fast: false
       matrix:
-        target: [test-crates, test-e2e]
-        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        include:
+          - {runner: ubuntu-24.04, command: scripts/fetch-shared && .ci/run}
+          - {runner: ubuntu-24.04-arm, command: make test}
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     # The tests need root on Debian. They create namespaces and cgroups, and mount overlayfs below /tmp and /var/tmp.
@@ -56,7 +47,7 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache: test
-      - run: make ${{ matrix.target }}
+      - run: ${{ matrix.command }}
 
   # Builds the release binary, and starts a cluster with the repository's own action.
   action:

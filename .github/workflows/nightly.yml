@@ -11,19 +11,19 @@ permissions:
 
 jobs:
   test:
-    name: ${{ matrix.target }}
+    name: ${{ matrix.suites }}
     strategy:
       fail-fast: false
       matrix:
         include:
-          - {target: test-compat, cache: test}
-          - {target: test-slow, cache: test}
-          - {target: test-release, cache: release}
-          - {target: test-simulation, cache: release}
-          - {target: test-cluster-simulation, cache: release}
-          - {target: test-faults, cache: release}
-          - {target: test-soak, cache: release}
-          - {target: test-vm, cache: vm}
+          - {suites: slice-1 slice-2 slice-3 slice-4 slice-5 slice-6, cache: test}
+          - {suites: e2e-release faults soak, cache: release}
+          - {suites: simulation cluster-simulation, cache: simulation}
+          - {suites: vm, cache: vm}
+          - {suites: vm-kernel-features vm-selinux vm-container-view vm-scale-to-zero extension, cache: release}
+          - {suites: host-alpine host-debian-11 host-debian-12 host-fedora, cache: release}
+          - {suites: host-rhel host-ubuntu-desktop host-ubuntu-server, cache: release}
+          - {suites: host-raspberry-pi, cache: vm}
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     # As for the tests in ci.yml.
@@ -37,11 +37,11 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           cache: ${{ matrix.cache }}
-      - if: matrix.target == 'test-compat' || matrix.target == 'test-slow'
+      - if: matrix.cache == 'test'
         run: scripts/fetch-shared
-      - if: matrix.target == 'test-vm'
+      - if: matrix.cache == 'vm'
         run: rustup target add aarch64-unknown-linux-gnu
-      - run: make ${{ matrix.target }}
+      - run: make test-all SUITES="${{ matrix.suites }}"
 
   binary:
     runs-on: ubuntu-24.04
@@ -60,7 +60,7 @@ jobs:
           name: isopod
           path: target/x86_64-unknown-linux-gnu/release/isopod
 
-  # The scenario of `make test-vm-hosts`, on the distributions that its profiles imitate.
+  # The scenario of the suites `host-*`, on the distributions that its profiles imitate.
   distribution:
     name: ${{ matrix.name }}
     needs: binary

@@ -88,6 +88,7 @@ mod stalled_disk;
 mod static_pods;
 mod steady_load;
 mod tls;
+mod tools;
 mod traces;
 mod upgrade;
 mod user_kubeconfigs;

@@ -50,7 +50,7 @@ spec: {whom: you}
 fn an_operator_creates_its_crd_and_reconciles_its_objects() -> Result<()> {
     sandbox!();
     let operator = Path::new(env!("CARGO_BIN_EXE_isopod")).with_file_name("isopod-test-operator");
-    ensure!(operator.exists(), "{} is missing: `make test-e2e` builds it", operator.display());
+    ensure!(operator.exists(), "{} is missing: `make test` builds it", operator.display());
     let cluster = local_cluster()?;
     let mut image = Image::new("test.local/greeter:1").copy(&operator, "/operator")?;
     image.entrypoint = vec!["/operator".to_owned()];

@@ -1,6 +1,6 @@
 //! An extension API server built with upstream's library, in a pod behind a Service, used through kubectl.
 //!
-//! Compiling it takes minutes of CPU time and packages from Debian unstable, so `make test-vm` runs this test.
+//! Compiling it takes minutes of CPU time and packages from Debian unstable, so `make test-all` runs this test.
 //! `make test` covers API aggregation with a simpler server.
 #![allow(clippy::disallowed_methods, reason = "runs the script that builds the server")]
 

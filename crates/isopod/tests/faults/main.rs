@@ -5,8 +5,8 @@
 //! the API and to [volumes], and without ever having run two pods of one StatefulSet ordinal. At the end it must hold
 //! no more [mounts, cgroups, links and open files](usage) than at the start. Finally [`sabotage`] tests these checks.
 //!
-//! `cargo test --workspace --test faults -- [--seed N] [--kinds A,B] [--skip N] [--steps N | --duration 1h]`. A seed
-//! repeats the faults, but not the timing of the processes.
+//! `cargo test --workspace --test faults -- [--seed N] [--kinds A,B] [--partition 1/6] [--skip N] [--steps N | --duration 1h]`.
+//! A seed repeats the faults, but not the timing of the processes.
 
 #![allow(clippy::disallowed_methods, reason = "paces real processes, outside any runtime")]
 
@@ -55,6 +55,9 @@ struct Options {
     /// Kinds of faults, separated by commas [default: all]
     #[arg(long, value_delimiter = ',')]
     kinds: Vec<Kind>,
+    /// Only the Nth of M equal parts of the kinds, as N/M
+    #[arg(long, default_value = "1/1", value_parser = partition)]
+    partition: (usize, usize),
     /// Number of faults [default: one of each kind]
     #[arg(long)]
     steps: Option<usize>,
@@ -64,6 +67,13 @@ struct Options {
     /// Inject faults for this long instead, such as 1h
     #[arg(long, value_parser = duration::parse, conflicts_with = "steps")]
     duration: Option<Duration>,
+}
+
+fn partition(text: &str) -> Result<(usize, usize)> {
+    let (part, parts) = text.split_once('/').context("expected N/M")?;
+    let (part, parts) = (part.parse()?, parts.parse()?);
+    ensure!((1..=parts).contains(&part), "expected N/M with N from 1 to M");
+    Ok((part, parts))
 }
 
 /// Checks that all nodes but `absent` start a pod.
@@ -192,9 +202,12 @@ fn run(cluster: &mut TestCluster, options: &Options) -> Result<()> {
     println!("seed {}, at the start: {start}", options.seed);
 
     let kinds = if options.kinds.is_empty() { Kind::value_variants() } else { &options.kinds };
+    let (part, parts) = options.partition;
+    let kinds: Vec<Kind> = kinds.iter().copied().skip(part - 1).step_by(parts).collect();
+    ensure!(!kinds.is_empty(), "part {part}/{parts} has no kind of fault");
     let steps = options.steps.unwrap_or(kinds.len());
     let (begun, mut recoveries) = (Instant::now(), Vec::new());
-    for (number, step) in (1..).zip(Plan::new(options.seed, kinds.to_vec())).skip(options.skip) {
+    for (number, step) in (1..).zip(Plan::new(options.seed, kinds)).skip(options.skip) {
         if options.duration.map_or(recoveries.len() >= steps, |duration| begun.elapsed() >= duration) {
             break;
         }

@@ -1,5 +1,5 @@
 //! SELinux labels of containers and their files, in a virtual machine with Debian's kernel and policy. Run by
-//! `make test-vm`, not `make test`. The program copies itself into the machine, where it acts as a CSI driver.
+//! `make test-all`, not `make test`. The program copies itself into the machine, where it acts as a CSI driver.
 
 #![allow(clippy::disallowed_methods, reason = "runs the scripts that make and boot the machine")]
 

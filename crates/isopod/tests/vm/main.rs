@@ -1,6 +1,6 @@
 //! Features that the host may lack, tested in virtual machines with Debian's kernel, emulated if necessary: pure
 //! cgroup v2, NUMA nodes and swap, and a fresh Debian with systemd. They take minutes on an idle machine, so they are
-//! run by `make test-vm`, not `make test`.
+//! in the suite `vm` of `make test-all`. `.ci/run` runs [`pod_life`].
 #![allow(clippy::disallowed_methods, reason = "runs the script that boots the machine")]
 
 use anyhow::{Context, Result, ensure};
@@ -18,6 +18,7 @@ mod lxc;
 mod nfs;
 mod node_features;
 mod package;
+mod pod_life;
 mod rootless;
 mod systemd_cgroups;
 mod wireguard;

@@ -1,7 +1,7 @@
 //! Tests of nodes connected by kernel WireGuard.
 //!
 //! Container hosts often lack WireGuard, so the test copies itself into a virtual machine with Debian's kernel. It is
-//! run by `make test-vm`, not by `make test`.
+//! run by `make test-all`, not by `make test`.
 
 #![allow(clippy::unwrap_used, reason = "a failed test panics")]
 #![allow(clippy::disallowed_methods, reason = "runs the script that boots the machine")]

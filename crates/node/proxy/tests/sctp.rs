@@ -2,7 +2,7 @@
 //! and a Service without endpoints is refused.
 //!
 //! Container hosts often lack SCTP, so the test copies itself into a virtual machine with Debian's kernel. It is run by
-//! `make test-vm`, not by `make test`.
+//! `make test-all`, not by `make test`.
 
 #![allow(clippy::unwrap_used, reason = "a failed test panics")]
 #![allow(clippy::disallowed_methods, reason = "runs the script that boots the machine")]

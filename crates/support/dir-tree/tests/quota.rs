@@ -1,7 +1,7 @@
 //! Tests directories limited by ext4 project quotas.
 //!
 //! The kernels of container hosts may lack them, so the program copies itself into a virtual machine with Debian's
-//! kernel. `make test-vm` runs it; `make test` does not.
+//! kernel. `make test-all` runs it; `make test` does not.
 
 #![allow(clippy::unwrap_used, reason = "a failed test panics")]
 #![allow(clippy::disallowed_methods, reason = "runs the script that boots the machine")]

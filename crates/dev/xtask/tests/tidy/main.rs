@@ -8,6 +8,7 @@ mod environment;
 mod fields;
 mod folders;
 mod fuzz_targets;
+mod gate;
 mod http_clients;
 mod keys;
 mod linking;
@@ -54,14 +55,16 @@ fn metadata() -> serde_json::Value {
     serde_json::from_slice(&output.stdout).expect("cargo's JSON")
 }
 
+/// Rules get the path from the root of the workspace, so that they do not depend on where it is cloned.
 fn check(extension: &str, fault: impl Fn(&Path, &str) -> Option<String>) {
-    let mut all = Vec::new();
-    files(&root(), extension, &mut all);
+    let (root, mut all) = (root(), Vec::new());
+    files(&root, extension, &mut all);
     assert!(!all.is_empty());
     let faults: Vec<String> = all
         .iter()
         .filter_map(|path| {
             let text = std::fs::read_to_string(path).expect("a text");
+            let path = path.strip_prefix(&root).expect("a file of the workspace");
             fault(path, &text).map(|f| format!("{}: {f}", path.display()))
         })
         .collect();

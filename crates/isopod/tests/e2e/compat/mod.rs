@@ -1,4 +1,4 @@
-//! Tests with other projects' manifests and programs. `make test` skips them, and `make test-compat` runs them.
+//! Tests with other projects' manifests and programs. `make test` skips them, and the slices of `make test-all` run them.
 
 mod addon_edits;
 mod addons;

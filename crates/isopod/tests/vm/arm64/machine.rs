@@ -20,14 +20,14 @@ pub(super) enum PageSize {
     Kib16 = 16,
 }
 
-/// The cross-compiled binary: `ISOPOD_ARM64`, or the one that `make test-vm` builds.
+/// The cross-compiled binary: `ISOPOD_ARM64`, or the one that `make build-arm64` builds.
 pub(super) fn arm64_binary() -> Result<PathBuf> {
     let built = Path::new(env!("CARGO_TARGET_TMPDIR"))
         .ancestors()
         .map(|directory| directory.join("aarch64-unknown-linux-gnu/release/isopod"))
         .find(|file| file.is_file());
     let named = std::env::var_os("ISOPOD_ARM64").map(PathBuf::from);
-    named.or(built).context("no arm64 binary: run `make test-vm`, or set ISOPOD_ARM64")
+    named.or(built).context("no arm64 binary: run `make build-arm64`, or set ISOPOD_ARM64")
 }
 
 /// Writes `test.local/ARCHITECTURE:1`, with the busybox that `scripts/vm-arm64` has unpacked.

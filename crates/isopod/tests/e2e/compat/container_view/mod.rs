@@ -1,7 +1,7 @@
 //! What containers see with isopod's kubelet and runtime, and with upstream's kubelet on containerd and runc.
 //!
 //! Every container of `pods.yaml` prints its view with `view.sh`, on whichever cgroup version the machine has.
-//! `make test-vm` runs this test on cgroup v2. `differences.txt` has the deliberate differences.
+//! `make test-all` runs this test on cgroup v2. `differences.txt` has the deliberate differences.
 
 use super::kubelet::{Kubelet, Machine};
 use crate::other_runtimes::{Node, tools};
