@@ -246,6 +246,15 @@ fn remove_nondeterministic_fields(resource: &str, object: &mut Value) {
                 conditions.into_iter().flatten().filter(|condition| condition["type"] == "PodScheduled");
             scheduled.for_each(|condition| remove(condition, "/message"));
         }
+        "deployments" => {
+            let conditions = object.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
+            // Upstream keeps the first message, which names a pod of an earlier ReplicaSet. Only the cause is compared.
+            for failure in conditions.into_iter().flatten().filter(|it| it["type"] == "ReplicaFailure") {
+                if let Some((_, cause)) = text(&failure["message"]).split_once("is forbidden: ") {
+                    failure["message"] = cause.to_owned().into();
+                }
+            }
+        }
         // Set only if the sync that last wrote the object saw a pod change.
         "endpoints" | "endpointslices" => remove(object, "/metadata/annotations"),
         "nodes" => {
