@@ -162,7 +162,11 @@ mod tests {
     }
 
     fn saved_flags(line: &str) -> SavedFlags {
-        match Cli::try_parse_from(line.split(' ')).unwrap().command {
+        saved_arguments(line.split(' ').map(Into::into))
+    }
+
+    fn saved_arguments(arguments: impl Iterator<Item = std::ffi::OsString>) -> SavedFlags {
+        match Cli::try_parse_from(arguments).unwrap().command {
             Command::Agent(flags) => SavedFlags::new(&flags).unwrap(),
             Command::Up(args) => SavedFlags::new(&args.server).unwrap(),
             other => panic!("{other:?}"),
@@ -188,7 +192,7 @@ mod tests {
             "agent --cni-conf-dir=$PWD/cni --data-dir=/new --log-level=warn --max-pods=7 --node-labels=a=b \
              --node-labels=c=d --run-dir=$PWD/r --single-process-oom-kill=true"
         );
-        assert_eq!(saved_flags(&format!("isopod {}", arguments.join(" ".as_ref()).display())), flags);
+        assert_eq!(saved_arguments(std::iter::once("isopod".into()).chain(arguments)), flags);
     }
 
     #[test]
