@@ -211,7 +211,10 @@ fn nodes_need_no_nft_binary_and_restore_flushed_tables() -> Result<()> {
     sandbox!();
     let (directory, programs) = (tempfile::tempdir()?, tempfile::tempdir()?);
     let isopod = directory.path().join("isopod");
-    write_script(&isopod, &format!("PATH={} exec {} \"$@\"", programs.path().display(), binary().display()))?;
+    write_script(
+        &isopod,
+        &format!("PATH={} exec '{}' \"$@\"", programs.path().display(), binary().display()),
+    )?;
     let mut cluster = Cluster::start(&isopod, &ClusterOptions::default())?;
     cluster.import(&busybox(BUSYBOX)?.write(directory.path())?)?;
     let (server, distant, outside) = (cluster.host.clone(), cluster.lan.routed_host()?, cluster.lan.host()?);

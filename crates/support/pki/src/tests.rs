@@ -28,7 +28,7 @@ pub(crate) struct Cases {
 impl Cases {
     pub(crate) fn make() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let listed = shell(&directory, concat!("sh ", env!("CARGO_MANIFEST_DIR"), "/testdata/cases.sh"));
+        let listed = shell(&directory, concat!("sh '", env!("CARGO_MANIFEST_DIR"), "/testdata/cases.sh'"));
         let cases = listed.lines().map(|line| line.split_once(' ').unwrap());
         Self { directory, expected: cases.map(|(name, roles)| (name.to_owned(), roles.to_owned())).collect() }
     }

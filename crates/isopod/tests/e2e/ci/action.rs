@@ -23,7 +23,7 @@ impl Job {
     fn new(host: Host) -> Result<Self> {
         let job = Self { host, directory: tempfile::tempdir()? };
         // Compressing the real binary takes too long, so the archive has a script that runs it.
-        fs::write(job.path("isopod"), format!("#!/bin/sh\nexec {} \"$@\"\n", binary().display()))?;
+        fs::write(job.path("isopod"), format!("#!/bin/sh\nexec '{}' \"$@\"\n", binary().display()))?;
         job.shell(&format!(
             "chmod +x isopod; mkdir -p {RELEASE} temp; touch env output path
              for arch in amd64 arm64; do tar -czf {RELEASE}/isopod-linux-$arch.tar.gz isopod; done

@@ -15,7 +15,7 @@ async fn containers_are_created_by_the_pods_runtime_handler() {
     isopod_testkit::own_process!();
     let directory = tempfile::tempdir().unwrap();
     let (program, asked) = (directory.path().join("crun"), directory.path().join("asked"));
-    let script = format!("#!/bin/sh\necho \"$3\" >> {}\nexec {RUNC} \"$@\"\n", asked.display());
+    let script = format!("#!/bin/sh\necho \"$3\" >> {}\nexec '{RUNC}' \"$@\"\n", asked.display());
     std::fs::write(&program, script).unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let node = Node::with_handlers(Handlers::of(directory.path().to_owned())).await;
