@@ -160,7 +160,8 @@ pub(crate) fn with_libraries(mut image: Image, root: &Path, programs: &[&str]) -
         let paths = format!("{0}/usr{libraries}:{0}{libraries}", root.display());
         let listed =
             run_ok(std::process::Command::new("ldd").env("LD_LIBRARY_PATH", paths).arg(root.join(binary)))?;
-        for library in listed.lines().filter_map(|l| l.split_whitespace().find(|w| w.starts_with('/'))) {
+        // A line ends with the path, which may have spaces, and the address in parentheses.
+        for library in listed.lines().filter_map(|line| line.get(line.find('/')?..line.rfind(" (")?)) {
             let name = Path::new(library).file_name().context("a library")?.to_string_lossy().into_owned();
             let to = if name.starts_with("ld-linux") {
                 format!("{loaders}/{name}")
