@@ -150,9 +150,9 @@ fn prepare_publishing(machine: &Machine, pebble: &Pebble, address: std::net::Ipv
         echo '{settings}' > /etc/isopod.yaml.d/pebble.yaml
         echo '{address} {SITE}' >> /etc/hosts
         echo '{{"default": [{{"type": "insecureAcceptAnything"}}]}}' > /etc/containers/policy.json
-        printf '#!/bin/sh\nexec env %s "$@"\n' 'CONTAINERS_HELPER_BINARY_DIR={tools}/podman/usr/lib/podman \
-            {tools}/podman/usr/bin/podman --storage-driver=vfs --cgroup-manager=cgroupfs \
-            --events-backend=none --conmon={tools}/podman/usr/bin/conmon --runtime={tools}/runc/usr/sbin/runc' > /usr/local/bin/podman
+        printf '#!/bin/sh\nexec env %s "$@"\n' 'CONTAINERS_HELPER_BINARY_DIR="{tools}"/podman/usr/lib/podman \
+            "{tools}"/podman/usr/bin/podman --storage-driver=vfs --cgroup-manager=cgroupfs \
+            --events-backend=none --conmon="{tools}"/podman/usr/bin/conmon --runtime="{tools}"/runc/usr/sbin/runc' > /usr/local/bin/podman
         chmod +x /usr/local/bin/podman
         podman load -i {}"#,
         base.display()
