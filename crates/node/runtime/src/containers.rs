@@ -212,6 +212,11 @@ impl Inner {
             }
         }
         if let Some(hooks) = hooks {
+            // An external OCI runtime runs them itself.
+            if oci_runtime.is_none() && hooks.get("poststop").is_some() {
+                let due = bundle.join(crate::shim::POSTSTOP_DUE);
+                std::fs::write(&due, "").what(|| format!("create {}", due.display()))?;
+            }
             spec["hooks"] = hooks;
         }
         if let Some(profile) = AppArmor::of_machine().profile(&security)? {

@@ -170,9 +170,11 @@ impl Inner {
     pub(crate) fn clean_up_later(&self, container: &Arc<Container>) {
         let (cgroups, group) = (self.cgroups.clone(), container.record.lock().cgroup.clone());
         let (id, dir) = (container.id.clone(), container.dir.clone());
+        let ended = container.clone();
         let clean_up = move || {
-            cgroups.remove(&group)?;
-            unmount_all(&dir)
+            let removed = cgroups.remove(&group).and_then(|()| unmount_all(&dir));
+            crate::shim::run_poststop(&ended.id, &ended.bundle);
+            removed
         };
         isopod_files::blocking::spawn(async move {
             if let Err(e) = blocking(clean_up).await {

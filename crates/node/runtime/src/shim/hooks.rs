@@ -2,27 +2,59 @@
 //!
 //! The caller is a fork of the shim that later forks or executes a program, so the timeout uses no thread.
 
-use std::io::{ErrorKind, Write};
+use std::fs::File;
+use std::io::Seek;
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileExt;
 use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
 use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
-use oci_spec::runtime::{ContainerState, Hook, State};
+use nix::sys::memfd::{MFdFlags, memfd_create};
+use oci_spec::runtime::{ContainerState, Hook, Spec, State};
 
 use super::fork::open_pidfd;
 
+/// The file in a bundle whose poststop hooks are still to run.
+pub(crate) const POSTSTOP_DUE: &str = "poststop-due";
+/// How much of the end of a failed hook's output is reported.
+const OUTPUT_BYTES_MAX: u64 = 512;
+
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HookError {
-    #[error("failed to execute hook command: {0}")]
-    Execute(#[from] std::io::Error),
-    #[error("hook command exited with non-zero exit code: {0}")]
-    Failed(i32),
+    #[error("failed to execute hook command {0}: {1}")]
+    Execute(PathBuf, std::io::Error),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("hook command exited with non-zero exit code: {0}{1}")]
+    Failed(i32, String),
     #[error("hook command was killed by a signal")]
     Killed,
     #[error("hook command did not finish within {0:?}")]
     TimedOut(Duration),
+}
+
+/// Runs the poststop hooks of a container that has ended, once. As the OCI spec says, a failure is only logged.
+pub(crate) fn run_poststop(id: &str, bundle: &Path) {
+    let run_all = || {
+        let spec = Spec::load(bundle.join("config.json"))?;
+        let mut state = State::default();
+        state.set_version(oci_spec::runtime::VERSION.to_owned()).set_id(id.to_owned());
+        state.set_status(ContainerState::Stopped).set_bundle(bundle.to_owned());
+        state.set_annotations(spec.annotations().clone());
+        let hooks = spec.hooks().iter().flat_map(|hooks| hooks.poststop().iter().flatten());
+        for error in hooks.filter_map(|hook| run(hook, &state).err()) {
+            tracing::warn!(container = id, %error, "failed to run a poststop hook");
+        }
+        Ok::<_, oci_spec::OciSpecError>(())
+    };
+    if std::fs::remove_file(bundle.join(POSTSTOP_DUE)).is_ok()
+        && let Err(error) = run_all()
+    {
+        tracing::warn!(container = id, %error, "failed to read the poststop hooks");
+    }
 }
 
 /// Runs `hook` with the container's `state` on its standard input, and waits for it.
@@ -36,8 +68,14 @@ pub(super) fn run(hook: &Hook, state: &State) -> Result<(), HookError> {
         let variables = hook.env().iter().flatten().map(|entry| entry.split_once('=').unwrap_or((entry, "")));
         command.env_clear().envs(variables);
     }
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-    let finished = send_state(&mut child, state).and_then(|()| await_exit(&child, hook.timeout()));
+    // Files, since a pipe would raise SIGPIPE here if the hook does not read it, and block the hook if it is full.
+    let file = || memfd_create("hook", MFdFlags::MFD_CLOEXEC).map(File::from).map_err(std::io::Error::from);
+    let (mut input, output) = (file()?, file()?);
+    serde_json::to_writer(&input, state).map_err(std::io::Error::from)?;
+    input.rewind()?;
+    command.stdin(input).stdout(output.try_clone()?).stderr(output.try_clone()?);
+    let mut child = command.spawn().map_err(|error| HookError::Execute(hook.path().clone(), error))?;
+    let finished = await_exit(&child, hook.timeout());
     if finished.is_err() {
         child.kill()?;
     }
@@ -45,18 +83,17 @@ pub(super) fn run(hook: &Hook, state: &State) -> Result<(), HookError> {
     finished?;
     match status.code() {
         Some(0) => Ok(()),
-        Some(code) => Err(HookError::Failed(code)),
+        Some(code) => Err(HookError::Failed(code, end_of(&output)?)),
         None => Err(HookError::Killed),
     }
 }
 
-fn send_state(child: &mut Child, state: &State) -> Result<(), HookError> {
-    let state = serde_json::to_vec(state).map_err(std::io::Error::from)?;
-    match child.stdin.take().map_or(Ok(()), |mut stdin| stdin.write_all(&state)) {
-        // A hook need not read its input.
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        sent => Ok(sent?),
-    }
+/// The end of a hook's output, as the end of a message.
+fn end_of(output: &File) -> std::io::Result<String> {
+    let length = output.metadata()?.len();
+    let mut end = vec![0; length.min(OUTPUT_BYTES_MAX) as usize];
+    output.read_exact_at(&mut end, length.saturating_sub(OUTPUT_BYTES_MAX))?;
+    Ok(if end.is_empty() { String::new() } else { format!(": {}", String::from_utf8_lossy(&end).trim()) })
 }
 
 /// Returns at once if the hook has no timeout.
@@ -99,6 +136,20 @@ mod tests {
     }
 
     #[test]
+    fn poststop_hooks_run_once_and_despite_a_failure() {
+        let bundle = tempfile::tempdir().unwrap();
+        let hook = |script: &str| json!({"path": "/bin/sh", "args": ["sh", "-c", script, bundle.path()]});
+        let hooks = [hook("exit 1"), hook(r#"read -r state; echo "$state" >> "$0/log""#)];
+        let spec = json!({"ociVersion": "1.0.2", "hooks": {"poststop": hooks}});
+        std::fs::write(bundle.path().join("config.json"), spec.to_string()).unwrap();
+        std::fs::write(bundle.path().join(POSTSTOP_DUE), "").unwrap();
+        (0..2).for_each(|_| run_poststop("main", bundle.path()));
+        let state: Value =
+            serde_json::from_slice(&std::fs::read(bundle.path().join("log")).unwrap()).unwrap();
+        assert_eq!((&state["id"], &state["status"]), (&json!("main"), &json!("stopped")));
+    }
+
+    #[test]
     fn only_a_start_container_hook_without_variables_inherits_the_environment() {
         let inherits = |status, hook| run_script("test -n \"$CARGO_MANIFEST_DIR\"", status, hook).is_ok();
         assert!(inherits("created", json!({})));
@@ -110,6 +161,7 @@ mod tests {
     fn a_hook_that_fails_is_killed_or_times_out_is_an_error() {
         let error = |script, hook| run_script(script, "creating", hook).unwrap_err();
         assert_eq!(error("exit 3", json!({})), "hook command exited with non-zero exit code: 3");
+        assert!(error("echo no driver >&2; exit 3", json!({})).ends_with("exit code: 3: no driver"));
         assert_eq!(error("kill -9 $$", json!({})), "hook command was killed by a signal");
         assert_eq!(
             error("exec /bin/sleep 600", json!({"timeout": 1})),

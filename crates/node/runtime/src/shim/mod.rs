@@ -44,6 +44,7 @@ use crate::cgroup::Cgroups;
 pub(crate) use bare_root::{BARE_ROOT, BareRoot};
 pub(crate) use container::set_nonblocking;
 use error::{FailedTo, ShimError};
+pub(crate) use hooks::{POSTSTOP_DUE, run_poststop};
 use protocol::{CGROUP, PID_FILE, Ready, SETUP, SOCKET, Setup, USERNS};
 pub(crate) use seccomp::{COMPILED_FILTER, compile_filter};
 pub(crate) use stage::{STAGED, STAGING};
