@@ -4,6 +4,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -95,7 +96,11 @@ async fn dial(settings: &Settings, origin: Uri) -> Result<Dialed, BoxError> {
         Some(proxy) => return Err(format!("unsupported proxy scheme {:?}", proxy.scheme()).into()),
     };
     let stream = secure(settings, stream, &url, settings.server_name.as_deref()).await?;
-    Ok(Dialed { io: TokioIo::new(RepairedStream::for_whole_requests(stream)), is_proxy })
+    Ok(Dialed {
+        io: TokioIo::new(RepairedStream::for_whole_requests(stream)),
+        is_proxy,
+        writes: Writes::default(),
+    })
 }
 
 /// `host:port`.
@@ -160,11 +165,23 @@ pub(super) struct Dialed {
     io: TokioIo<RepairedStream<Box<dyn Stream>>>,
     /// Whether requests go to a proxy, which needs their whole URL.
     is_proxy: bool,
+    writes: Writes,
+}
+
+/// Counts the writes that a connection has accepted, which shows the progress of an upload.
+#[derive(Clone, Default)]
+pub(super) struct Writes(pub(super) Arc<AtomicUsize>);
+
+impl Writes {
+    fn count(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        self.0.fetch_add(usize::from(written.is_ready()), Ordering::Relaxed);
+        written
+    }
 }
 
 impl Connection for Dialed {
     fn connected(&self) -> Connected {
-        Connected::new().proxy(self.is_proxy)
+        Connected::new().proxy(self.is_proxy).extra(self.writes.clone())
     }
 }
 
@@ -184,7 +201,8 @@ impl Write for Dialed {
         context: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Write::poll_write(Pin::new(&mut self.io), context, data)
+        let written = Write::poll_write(Pin::new(&mut self.io), context, data);
+        self.writes.count(written)
     }
 
     fn poll_write_vectored(
@@ -192,7 +210,8 @@ impl Write for Dialed {
         context: &mut Context<'_>,
         data: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Write::poll_write_vectored(Pin::new(&mut self.io), context, data)
+        let written = Write::poll_write_vectored(Pin::new(&mut self.io), context, data);
+        self.writes.count(written)
     }
 
     fn is_write_vectored(&self) -> bool {

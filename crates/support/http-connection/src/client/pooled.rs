@@ -4,6 +4,7 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -15,13 +16,14 @@ use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Body;
 use hyper_util::client::legacy;
+use hyper_util::client::legacy::connect::{CaptureConnection, capture_connection};
 use hyper_util::rt::TokioTimer;
 use isopod_connections::liveness::dispatch::DispatchLock;
 use percent_encoding::percent_decode_str;
 use tower::BoxError;
 use url::Url;
 
-use super::connector::{Connector, Dialer, is_socks};
+use super::connector::{Connector, Dialer, Writes, is_socks};
 use super::{HEAD_BYTES_MAX, HEADERS_MAX, Proxies, REDIRECTS_MAX, declare_empty_body, decoded};
 
 /// How a [`Client`] connects.
@@ -41,7 +43,8 @@ pub struct Settings {
     pub user_agent: &'static str,
     /// Limit on dialing, with the proxy's and the TLS handshake.
     pub connect_timeout: Duration,
-    /// Limit on the time until a response's head, and on each pause in its body. Zero means none.
+    /// Limit on each pause in a request's body, on the time from then to the response's head, and on each pause in the
+    /// response's body. Zero means none.
     pub read_timeout: Duration,
 }
 
@@ -217,8 +220,10 @@ impl Client {
     /// There is no response.
     pub async fn send(&self, request: Request) -> Result<Response, Error> {
         let (url, read_timeout) = (request.url.clone(), self.settings.read_timeout);
-        let sent = self.lock.sending(self.pool.request(self.prepare(request)?));
-        let response = within(read_timeout, &url, sent).await?.map_err(|error| {
+        let mut request = self.prepare(request)?;
+        let upload = (!request.body().is_end_stream()).then(|| capture_connection(&mut request));
+        let sent = self.lock.sending(self.pool.request(request));
+        let response = within_upload(read_timeout, &url, upload, sent).await?.map_err(|error| {
             let kind = if error.is_connect() { ErrorKind::Connect } else { ErrorKind::Exchange };
             // The pool's own message only repeats the kind.
             Error::caused(kind, &url, std::error::Error::source(&error).unwrap_or(&error))
@@ -267,12 +272,44 @@ impl Client {
     }
 }
 
+/// As [`within`], but the limit begins again while the request's connection accepts data.
+async fn within_upload<F: Future>(
+    limit: Duration,
+    url: &Url,
+    connection: Option<CaptureConnection>,
+    work: F,
+) -> Result<F::Output, Error> {
+    /// How often the progress is looked at within the limit.
+    const LOOKS: u32 = 8;
+    let Some(connection) = connection.filter(|_| !limit.is_zero()) else {
+        return within(limit, url, work).await;
+    };
+    let writes = || {
+        let mut extras = http::Extensions::new();
+        connection.connection_metadata().as_ref()?.get_extras(&mut extras);
+        Some(extras.get::<Writes>()?.0.load(Ordering::Relaxed))
+    };
+    let (mut work, mut seen, mut idle_looks) = (std::pin::pin!(work), None, 0);
+    while idle_looks < LOOKS {
+        if let Ok(done) = tokio::time::timeout(limit / LOOKS, &mut work).await {
+            return Ok(done);
+        }
+        let now = writes();
+        (seen, idle_looks) = (now, if now == seen { idle_looks + 1 } else { 0 });
+    }
+    Err(silence(limit, url))
+}
+
+fn silence(limit: Duration, url: &Url) -> Error {
+    Error::new(ErrorKind::Timeout, url, format!("no data for {limit:?}"))
+}
+
 async fn within<F: Future>(limit: Duration, url: &Url, work: F) -> Result<F::Output, Error> {
     if limit.is_zero() {
         return Ok(work.await);
     }
     let done = tokio::time::timeout(limit, work).await;
-    done.map_err(|_| Error::new(ErrorKind::Timeout, url, format!("no data for {limit:?}")))
+    done.map_err(|_| silence(limit, url))
 }
 
 /// The header value for the user and password of a URL, if it has any.

@@ -140,3 +140,35 @@ async fn a_silent_server_times_out_and_the_error_has_no_query() {
     let error = get(&client, &format!("http://{address}/a?signature")).await.unwrap_err();
     assert_eq!(error.to_string(), format!("timed out waiting for http://{address}: no data for 10ms"));
 }
+
+/// Hands out one stream in memory.
+#[derive(Debug)]
+struct Prepared(parking_lot::Mutex<Option<tokio::io::DuplexStream>>);
+
+impl super::Dialer for Prepared {
+    fn dial<'a>(
+        &'a self,
+        _: &'a str,
+    ) -> futures::future::BoxFuture<'a, Result<Box<dyn super::Stream>, tower::BoxError>> {
+        Box::pin(async { Ok(Box::new(self.0.lock().take().unwrap()) as _) })
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upload_times_out_only_once_it_makes_no_progress() {
+    for (pause_seconds, succeeds) in [(50, true), (70, false)] {
+        let (near, mut far) = tokio::io::duplex(1000);
+        let dialer = Some(Arc::new(Prepared(Some(near).into())) as _);
+        let client =
+            Client::new(Settings { dialer, read_timeout: Duration::from_secs(60), ..Settings::default() });
+        tokio::spawn(async move {
+            while far.read(&mut [0; 1000]).await.unwrap() == 1000 {
+                tokio::time::sleep(Duration::from_secs(pause_seconds)).await;
+            }
+            far.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").await
+        });
+        let request = Request::new(http::Method::PUT, "http://a.test/".parse().unwrap());
+        let sent = client.send(Request { body: vec![0; 20_000].into(), ..request }).await;
+        assert_eq!(sent.err().map(|error| error.kind), (!succeeds).then_some(ErrorKind::Timeout));
+    }
+}
