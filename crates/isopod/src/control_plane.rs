@@ -113,7 +113,7 @@ async fn embedded_store(
         )?;
         member.take_part(&server, pki, shutdown).await?;
         quota.apply(&member.engine);
-        restart_after_disk_failure(&member.engine, shutdown);
+        look_after_disk(&member.engine, shutdown);
         serve_store_metrics(config, member.engine.clone(), parts, shutdown).await?;
         isopod_snapshot_commands::keep_schedule(snapshots, parts, shutdown);
         return Ok((member.engine.clone(), Some(member)));
@@ -124,9 +124,10 @@ async fn embedded_store(
         disk_reserve_bytes: config.disk_reserve_bytes,
         ..isopod_etcd::Config::embedded(config.data_dir.join("etcd"))
     })?);
+    let engine = engine.map_err(|error| error.advising("run `isopod snapshot restore`, or restore a backup"));
     let engine = engine.context("failed to open the etcd store")?;
     quota.apply(&engine);
-    restart_after_disk_failure(&engine, shutdown);
+    look_after_disk(&engine, shutdown);
     serve_store_metrics(config, engine.clone(), parts, shutdown).await?;
     let snapshots = isopod_snapshot_commands::serve(
         data_dir,
@@ -140,8 +141,10 @@ async fn embedded_store(
     Ok((engine, None))
 }
 
-/// Restarts the server in place, which opens the store again, once a disk that failed accepts writes.
-fn restart_after_disk_failure(engine: &Engine, shutdown: &CancellationToken) {
+/// Repairs the store's files. Once a disk that failed accepts writes, restarts the server in place, which opens the store
+/// again.
+fn look_after_disk(engine: &Arc<Engine>, shutdown: &CancellationToken) {
+    tokio::spawn(shutdown.clone().run_until_cancelled_owned(engine.clone().keep_files_intact()));
     let reopenable = engine.wait_until_reopenable();
     isopod_files::blocking::spawn(shutdown.clone().run_until_cancelled_owned(async move {
         reopenable.await;

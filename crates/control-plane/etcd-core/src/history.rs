@@ -80,7 +80,10 @@ impl Record {
 
     /// Drops the value from memory, or leaves its previous file. `location` must have the same bytes.
     pub fn relocate(&self, location: Location) {
-        let value = Value::Disk(location);
+        self.replace(Value::Disk(location));
+    }
+
+    pub(crate) fn replace(&self, value: Value) {
         assert_eq!(value.length(), self.value_length, "a value moves without changing");
         // Dropped without the lock, since closing a removed file can be slow.
         let previous = std::mem::replace(&mut *self.lock(), value);

@@ -44,5 +44,5 @@ pub use usage::Growth;
 pub use validate::{
     MAX_TXN_OPS, txn_writes, validate_delete_range, validate_put, validate_range, validate_txn,
 };
-pub use value::{Location, ReadAt, ValueFile};
+pub use value::{Location, ReadAt, ValueFile, WantedValue};
 pub use watch::{EventBatch, Filters, KeyRange, UnreadEvents, WatchIndex};

@@ -98,6 +98,43 @@ fn length_of(value: &[u8]) -> u32 {
     u32::try_from(value.len()).expect("requests and files limit a value to far less than 4 GiB")
 }
 
+/// Asks another member for a value. Only who has had the value knows its checksum.
+#[derive(Clone, PartialEq, Eq, ::prost::Message)]
+pub struct WantedValue {
+    #[prost(bytes = "bytes", tag = "1")]
+    key: Bytes,
+    #[prost(int64, tag = "2")]
+    mod_revision: i64,
+    #[prost(uint32, tag = "3")]
+    length: u32,
+    #[prost(fixed32, tag = "4")]
+    crc: u32,
+}
+
+impl WantedValue {
+    /// Whether these are its bytes.
+    pub fn is(&self, value: &[u8]) -> bool {
+        value.len() == self.length as usize && crc32c::crc32c(value) == self.crc
+    }
+}
+
+impl Record {
+    /// Describes the value, unless it is in memory.
+    pub fn wanted(&self) -> Option<WantedValue> {
+        let Value::Disk(Location { length, crc, .. }) = self.slot() else { return None };
+        Some(WantedValue { key: self.key.clone(), mod_revision: self.mod_revision, length, crc })
+    }
+
+    /// Keeps a copy of the value in memory, in place of the one in a damaged file. Returns false if it is another value.
+    pub fn recover(&self, value: Bytes) -> bool {
+        let is_own = self.wanted().is_some_and(|wanted| wanted.is(&value));
+        if is_own {
+            self.replace(Value::Memory(value));
+        }
+        is_own
+    }
+}
+
 /// A value, wherever it is.
 #[derive(Clone, Debug)]
 pub(crate) enum Value {
@@ -155,6 +192,12 @@ impl State {
     /// Drops the located values up to a revision from memory.
     pub fn evict_through(&mut self, revision: i64) {
         self.recent.evict_while(|record, _| record.mod_revision <= revision);
+    }
+
+    /// The version whose value another member wants.
+    pub fn version(&self, wanted: &WantedValue) -> Option<Arc<Record>> {
+        let versions = self.keys.get(&wanted.key[..])?.versions();
+        versions.iter().rfind(|record| record.mod_revision == wanted.mod_revision).cloned()
     }
 
     /// Bytes of values that are only on disk. It visits every version.

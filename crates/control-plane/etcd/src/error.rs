@@ -36,7 +36,7 @@ pub enum OpenError {
         source: io::Error,
     },
     /// A file is corrupt.
-    #[error("{file} is corrupt at offset {offset}: {reason}; nothing was changed, restore from a backup")]
+    #[error("{file} is corrupt at offset {offset}: {reason}; nothing was changed{}", .remedy.map(|remedy| format!(": {remedy}")).unwrap_or_default())]
     Corrupt {
         /// The file.
         file: String,
@@ -44,6 +44,8 @@ pub enum OpenError {
         offset: u64,
         /// What is wrong.
         reason: String,
+        /// What the operator can do, which depends on the member's cluster.
+        remedy: Option<&'static str>,
     },
     /// The data is intact, but differs from the other members'.
     #[error(
@@ -86,6 +88,15 @@ impl OpenError {
     }
 
     pub(crate) fn corrupt(file: impl Into<String>, offset: u64, reason: impl fmt::Display) -> OpenError {
-        OpenError::Corrupt { file: file.into(), offset, reason: reason.to_string() }
+        OpenError::Corrupt { file: file.into(), offset, reason: reason.to_string(), remedy: None }
+    }
+
+    /// Adds the remedy for a corrupt file.
+    #[must_use]
+    pub fn advising(mut self, advice: &'static str) -> OpenError {
+        if let OpenError::Corrupt { remedy, .. } = &mut self {
+            *remedy = Some(advice);
+        }
+        self
     }
 }

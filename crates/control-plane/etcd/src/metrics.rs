@@ -30,6 +30,8 @@ isopod_metrics::metrics! {
     DB_SIZE_IN_USE: IntGauge = Unrated("etcd_mvcc_db_total_size_in_use_in_bytes", "The same: nothing is fragmented.");
     LIVE_SIZE: IntGauge = Unrated("isopod_etcd_live_size_bytes", "Bytes of keys and values without their history.");
     NO_SPACE: IntGauge = Unrated("isopod_etcd_nospace_alarm", "1 while writes are rejected for lack of quota or disk space.");
+    DAMAGED: IntGauge = Unrated("isopod_etcd_damaged", "1 while a file of the store is damaged and cannot be repaired.");
+    REPAIRS: IntCounter = Unrated("isopod_etcd_repairs_total", "Damaged files that were replaced.");
     DISK_SIZE: IntGauge = Unrated("isopod_etcd_disk_size_bytes", "Bytes of log and checkpoint.");
     QUOTA: IntGauge = Unrated("etcd_server_quota_backend_bytes", "Bytes of keys and values beyond which writes are refused.");
     IS_LEARNER: IntGauge = Unrated("etcd_server_is_learner", "Whether this member has no vote.");

@@ -121,7 +121,9 @@ impl Member {
             }
             _ => isopod_etcd::open(settings),
         };
-        let engine = engine.context("failed to open etcd")?;
+        let remedy = "run `isopod rejoin --server URL --token TOKEN`, which gets the data from the other servers; only if no \
+                      other server has the data, restore a snapshot";
+        let engine = engine.map_err(|error| error.advising(remedy)).context("failed to open etcd")?;
         let member = Member {
             engine,
             to_clients: ServingCertificate::new(&pki.etcd_server)?,

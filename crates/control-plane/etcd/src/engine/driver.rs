@@ -24,6 +24,7 @@ use super::queue::{BatchWindow, Request, Waiter, Work};
 use super::{RuntimeState, lone};
 use crate::checkpoint::{self, CheckpointInfo};
 use crate::member::{Input, Member, Output, Shared, Ticket};
+use crate::wal::{AppendError, NeededFile};
 
 /// Compacted changes freed between two batches, which bounds the delay for writers.
 const SCRUB_STEP: usize = 2000;
@@ -54,6 +55,8 @@ pub(crate) struct Driver {
     /// Checkpoint requests that arrived after the running checkpoint started.
     waiting: Vec<oneshot::Sender<Result<(), Error>>>,
     no_checkpoint_before: Duration,
+    /// Whether the next checkpoint is written even if nothing was applied since the last.
+    replaces_files: bool,
     stop_checkpoint: Arc<AtomicBool>,
 }
 
@@ -89,6 +92,7 @@ impl Driver {
             checkpoint: None,
             waiting: Vec::new(),
             no_checkpoint_before: Duration::ZERO,
+            replaces_files: false,
             stop_checkpoint: Arc::default(),
         }
     }
@@ -207,6 +211,17 @@ impl Driver {
         }
     }
 
+    /// The files that the next start reads. `None` while a checkpoint is replacing them.
+    pub(super) fn needed_files(&self) -> Option<Vec<NeededFile>> {
+        self.checkpoint.is_none().then(|| self.member.needed_files())
+    }
+
+    /// Makes the next checkpoint replace this file.
+    pub(super) fn abandon(&mut self, name: &str) -> Result<(), AppendError> {
+        self.replaces_files = true;
+        self.member.abandon(name)
+    }
+
     fn begin_checkpoint(&mut self) {
         let wanted = !self.waiting.is_empty();
         // A checkpoint pins compacted history: back to back, they would never let it be freed.
@@ -217,7 +232,7 @@ impl Driver {
             return;
         }
         let requests = std::mem::take(&mut self.waiting);
-        if !self.member.is_ahead_of_checkpoint() {
+        if !std::mem::take(&mut self.replaces_files) && !self.member.is_ahead_of_checkpoint() {
             requests.into_iter().for_each(|request| drop(request.send(Ok(()))));
             return;
         }
@@ -268,6 +283,9 @@ impl Driver {
     ) {
         tracing::error!(%error, "failed to write checkpoint, keeping the WAL");
         self.no_checkpoint_before = self.live.now() + RETRY;
+        if let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            self.live.note(cause);
+        }
         let error = Error::other(Code::Internal, format!("etcdserver: cannot write a checkpoint: {error}"));
         requests.into_iter().for_each(|request| drop(request.send(Err(error.clone()))));
     }

@@ -5,6 +5,8 @@
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
+use isopod_kv::{Code, Error};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
@@ -29,6 +31,10 @@ pub(crate) struct RuntimeState {
     /// Cancelled when a write to the WAL fails.
     pub(super) wal_failed: CancellationToken,
     pub(super) step_timer: StepTimer,
+    /// Notified when a value could not be read from its file.
+    pub(super) unreadable_value: Notify,
+    /// Describes a file that is damaged, and could not be repaired.
+    pub(super) damage: Mutex<Option<String>>,
 }
 
 impl RuntimeState {
@@ -44,6 +50,15 @@ impl RuntimeState {
             removed: CancellationToken::new(),
             wal_failed: CancellationToken::new(),
             step_timer: StepTimer::default(),
+            unreadable_value: Notify::new(),
+            damage: Mutex::default(),
+        }
+    }
+
+    /// Starts a repair if the error is that of a damaged value.
+    pub(super) fn note(&self, error: &Error) {
+        if error.code() == Code::DataLoss {
+            self.unreadable_value.notify_one();
         }
     }
 

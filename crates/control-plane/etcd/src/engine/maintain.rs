@@ -32,6 +32,7 @@ impl Engine {
         if self.is_disk_stalled() {
             errors.push(LOG_STALLED.to_owned());
         }
+        errors.extend(self.live.damage.lock().clone());
         if self.shared.leader() == 0 {
             errors.push(Error::NoLeader.to_string());
         }

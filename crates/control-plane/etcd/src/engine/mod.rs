@@ -15,6 +15,7 @@ mod pace;
 mod queue;
 mod quota;
 mod read;
+mod repair;
 mod store;
 mod transport;
 mod watch;

@@ -24,7 +24,7 @@ impl Engine {
         let mut response = match self.range_in_steps(request).await {
             // A compaction overtook a read of the current revision. Retry it in a single step.
             Err(Error::Compacted) if request.revision <= 0 => self.shared.state.read().range(request)?,
-            result => result?,
+            result => result.inspect_err(|error| self.live.note(error))?,
         };
         self.shared.stamp(&mut response.header);
         Ok(response)

@@ -1,5 +1,8 @@
 //! The peer transport interface of the member's thread.
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use isopod_etcd_core::WantedValue;
 use isopod_kv::Member;
 
 use crate::member::{OutgoingSnapshot, PeerMessage};
@@ -11,6 +14,9 @@ pub(crate) trait Transport: Send + Sync {
 
     /// Sends a snapshot, and reports the result to the member.
     fn send_snapshot(&self, snapshot: OutgoingSnapshot);
+
+    /// Asks a peer for a value.
+    fn fetch_value(&self, from: u64, wanted: WantedValue) -> BoxFuture<'static, Option<Bytes>>;
 
     /// Updates the peers and their URLs.
     fn set_members(&self, members: Vec<Member>);

@@ -93,7 +93,7 @@ use self::shortage::Shortages;
 use self::space::Space;
 use crate::checkpoint::{self, CheckpointInfo, Unthrottled};
 use crate::storage::Storage;
-use crate::wal::Wal;
+use crate::wal::{AppendError, End, NeededFile, Wal};
 
 /// A member. See the module's documentation.
 pub struct Member {
@@ -357,9 +357,25 @@ impl Member {
         self.shared.state.read().applied_index() > self.last_checkpoint.index
     }
 
+    /// The files that the next start reads.
+    pub(crate) fn needed_files(&self) -> Vec<NeededFile> {
+        let CheckpointInfo { index, bytes } = self.last_checkpoint;
+        let checkpoint = NeededFile {
+            name: checkpoint::file_name(index),
+            magic: checkpoint::MAGIC,
+            end: End::Offset(bytes),
+        };
+        (bytes > 0).then_some(checkpoint).into_iter().chain(self.wal.needed_files()).collect()
+    }
+
+    /// See [`Wal::abandon`].
+    pub(crate) fn abandon(&mut self, name: &str) -> Result<(), AppendError> {
+        self.wal.abandon(name)
+    }
+
     /// Records a completed checkpoint.
     pub(crate) fn checkpointed(&mut self, written: CheckpointInfo) {
-        if written.index > self.last_checkpoint.index {
+        if written.index >= self.last_checkpoint.index {
             self.last_checkpoint = written;
             self.wal.forget_up_to(written.index);
             self.publish();

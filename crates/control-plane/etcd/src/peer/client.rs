@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::combinators::BoxBody;
-use http_body_util::{BodyExt, Empty, StreamBody};
+use http_body_util::{BodyExt, Empty, Full, StreamBody};
 use hyper::body::Frame;
 use hyper::client::conn::http1;
 use hyper::client::conn::http2::{Builder, SendRequest};
@@ -18,14 +18,16 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use isopod_connections::dial;
 use isopod_connections::liveness::dispatch::{self, GuardedSender};
 use isopod_connections::liveness::{MonitoredStream, PING_INTERVAL, PING_TIMEOUT};
+use isopod_etcd_core::WantedValue;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
     ANNOUNCED_URL, Address, CLUSTER, FROM, GroupInfo, MEMBERS_PATH, MESSAGES_PATH, PROTOCOL,
-    PROTOCOL_VERSION, TO, URLS, VERSION,
+    PROTOCOL_VERSION, TO, URLS, VALUE_PATH, VERSION,
 };
+use crate::config::MAX_RECORD_BYTES;
 use crate::stream::Stream;
 
 /// How long connecting and the handshake may take.
@@ -184,17 +186,36 @@ pub fn discover(
 }
 
 async fn fetch_group_info(url: &str, tls: Option<&Arc<rustls::ClientConfig>>) -> io::Result<GroupInfo> {
-    let mut sender = connect(url, tls).await?;
     let request = Request::builder()
         .uri(format!("http://peer{MEMBERS_PATH}"))
         .header(VERSION, PROTOCOL_VERSION)
         .body(empty())
         .expect("a constant");
+    GroupInfo::decode(fetch(url, tls, request, MEMBERS_MAX_BYTES).await?).map_err(io::Error::other)
+}
+
+/// Asks for a value. The IDs are those of the cluster, this member and the peer.
+pub(super) async fn fetch_value(
+    url: &str,
+    tls: Option<&Arc<rustls::ClientConfig>>,
+    (cluster, from, to): (u64, u64, u64),
+    wanted: &WantedValue,
+) -> io::Result<Bytes> {
+    let body = Full::new(wanted.encode_to_vec().into()).map_err(|never: Infallible| match never {}).boxed();
+    fetch(url, tls, request(VALUE_PATH, cluster, from, to, body), MAX_RECORD_BYTES).await
+}
+
+async fn fetch(
+    url: &str,
+    tls: Option<&Arc<rustls::ClientConfig>>,
+    request: Request<Body>,
+    bytes_max: usize,
+) -> io::Result<Bytes> {
+    let mut sender = connect(url, tls).await?;
     let response = sender.send_request(request).await.map_err(io::Error::other)?;
     if response.status() != StatusCode::OK {
         return Err(io::Error::other(format!("unexpected status {}", response.status())));
     }
-    let body = http_body_util::Limited::new(response.into_body(), MEMBERS_MAX_BYTES);
-    let bytes = body.collect().await.map_err(io::Error::other)?.to_bytes();
-    GroupInfo::decode(bytes).map_err(io::Error::other)
+    let body = http_body_util::Limited::new(response.into_body(), bytes_max);
+    Ok(body.collect().await.map_err(io::Error::other)?.to_bytes())
 }

@@ -40,6 +40,8 @@ const MESSAGES_PATH: &str = "/isopod/peer/messages";
 const SNAPSHOT_PATH: &str = "/isopod/peer/snapshot";
 /// Returns the member list, for a joining member.
 const MEMBERS_PATH: &str = "/isopod/peer/members";
+/// Returns one value, for a member whose copy is damaged. Releases before 0.3.0 answer 404.
+const VALUE_PATH: &str = "/isopod/peer/value";
 /// Request headers: sender, recipient, cluster ID and protocol version.
 const FROM: &str = "x-isopod-from";
 const TO: &str = "x-isopod-to";

@@ -4,8 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use hyper::StatusCode;
 use isopod_backoff::Backoff;
+use isopod_etcd_core::WantedValue;
 use isopod_kv::Member;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
@@ -36,6 +39,8 @@ const EXIT_REPORTS_MAX: u32 = 3;
 const UNKNOWN_PEERS_MAX: usize = 8;
 /// The delay before a failed snapshot is retried.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
+/// Limit on fetching one value.
+const VALUE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The outgoing connections to all peers.
 pub(super) struct Network {
@@ -138,6 +143,22 @@ impl Transport for Network {
             // Compacted history was pinned during the transfer, and can be freed now.
             live.queue.nudge();
         });
+    }
+
+    fn fetch_value(&self, from: u64, wanted: WantedValue) -> BoxFuture<'static, Option<Bytes>> {
+        let urls = self.peers.lock().get(&from).map(|peer| peer.urls.borrow().clone()).unwrap_or_default();
+        let (ids, tls) = ((self.shared.cluster_id, self.shared.member_id, from), self.tls.clone());
+        Box::pin(async move {
+            for url in &urls {
+                if let Ok(Ok(value)) =
+                    tokio::time::timeout(VALUE_TIMEOUT, client::fetch_value(url, tls.as_ref(), ids, &wanted))
+                        .await
+                {
+                    return Some(value);
+                }
+            }
+            None
+        })
     }
 
     fn set_members(&self, members: Vec<Member>) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
+use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper::header::{CONNECTION, HeaderValue, UPGRADE};
 use hyper::{Request, Response, StatusCode};
@@ -13,6 +13,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use isopod_connections::limits::{Activity, ConnectionLimit, GuardedBody};
 use isopod_connections::liveness::{PING_INTERVAL, PING_TIMEOUT};
+use isopod_etcd_core::WantedValue;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,7 +24,7 @@ use super::client::Body;
 use super::frame::{FrameError, Frames, PROBE};
 use super::{
     ANNOUNCED_URL, Address, CLUSTER, FROM, GroupInfo, MEMBERS_PATH, MESSAGES_PATH, PROTOCOL,
-    PROTOCOL_VERSION, SNAPSHOT_PATH, TO, URLS, VERSION,
+    PROTOCOL_VERSION, SNAPSHOT_PATH, TO, URLS, VALUE_PATH, VERSION,
 };
 use crate::engine::Engine;
 use crate::error::OpenError;
@@ -166,8 +167,21 @@ impl Server {
         match request.uri().path() {
             MESSAGES_PATH => self.messages(from, request, activity),
             SNAPSHOT_PATH => self.snapshot(from, request.into_body()).await,
+            VALUE_PATH => match self.value(request.into_body()).await {
+                Some(value) => respond(StatusCode::OK, value),
+                None => respond(StatusCode::NOT_FOUND, "no such value"),
+            },
             _ => respond(StatusCode::NOT_FOUND, "not found"),
         }
+    }
+
+    async fn value(&self, body: Incoming) -> Option<Bytes> {
+        let body = Limited::new(body, self.engine.config().max_request_bytes).collect();
+        let wanted =
+            WantedValue::decode(tokio::time::timeout(HEAD_TIMEOUT, body).await.ok()?.ok()?.to_bytes())
+                .ok()?;
+        let record = self.engine.shared().state.read().version(&wanted)?;
+        record.value().ok().filter(|value| wanted.is(value))
     }
 
     /// Checks the cluster and recipient IDs, and returns the sender's ID.

@@ -1,4 +1,4 @@
-//! Direct I/O for small writes.
+//! Direct I/O for small writes, and for reads that verify the disk.
 //!
 //! A few blocks that are fsynced immediately reach the disk sooner if they bypass the page cache: caching them and
 //! finding the dirty pages takes longer than the copy it saves. Large writes are faster through the page cache, which
@@ -76,6 +76,30 @@ impl Direct {
                 Direct::Impossible
             }
         }
+    }
+}
+
+/// Fills `buffer` from the disk. `None` if the filesystem has no direct I/O, or the file ends before.
+pub(super) fn read_at(cached: &fs::File, offset: u64, buffer: &mut [u8]) -> io::Result<Option<usize>> {
+    let path = format!("/proc/self/fd/{}", cached.as_raw_fd());
+    let Ok(file) = fs::OpenOptions::new().read(true).custom_flags(nix::libc::O_DIRECT).open(path) else {
+        return Ok(None);
+    };
+    let skipped = offset as usize % BLOCK_BYTES;
+    let length = (skipped + buffer.len()).next_multiple_of(BLOCK_BYTES);
+    let mut memory = vec![0; length + BLOCK_BYTES];
+    let start = memory.as_ptr().align_offset(BLOCK_BYTES);
+    let blocks = &mut memory[start..][..length];
+    match file.read_at(blocks, offset - skipped as u64) {
+        Ok(count) if count >= skipped + buffer.len() => {
+            buffer.copy_from_slice(&blocks[skipped..][..buffer.len()]);
+            Ok(Some(buffer.len()))
+        }
+        Err(error) if ![io::ErrorKind::InvalidInput, io::ErrorKind::Interrupted].contains(&error.kind()) => {
+            Err(error)
+        }
+        // The ordinary read finds out whether the file has ended.
+        _ => Ok(None),
     }
 }
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use super::direct::Direct;
+use super::direct::{self, Direct};
 use super::{Deleted, File, Storage};
 
 /// A directory, locked against a second process for as long as this value lives.
@@ -147,6 +147,10 @@ impl File for DiskFile {
             }
         }
         Ok(done)
+    }
+
+    fn read_disk_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        direct::read_at(&self.file, offset, buffer)?.map_or_else(|| self.read_at(offset, buffer), Ok)
     }
 
     fn write_at(&mut self, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -58,6 +58,11 @@ pub trait File: Send + Sync {
     /// Reads until `buffer` is full or the file ends; the number of bytes read.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
+    /// The same without the page cache where that is possible, so that it shows what the disk has.
+    fn read_disk_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize> {
+        self.read_at(offset, buffer)
+    }
+
     /// Writes all of `data`. A few whole blocks may go to the disk at once, since they are likely to be synced next.
     fn write_at(&mut self, offset: u64, data: &[u8]) -> io::Result<()>;
 

@@ -22,6 +22,7 @@ mod read;
 mod record;
 mod reserve;
 mod seal;
+mod verify;
 mod write;
 
 pub(crate) use positions::{Position, Positions};
@@ -29,6 +30,7 @@ pub(crate) use read::{Item, Scan, read_all};
 pub(crate) use record::{PRELUDE_BYTES, RECORD_OVERHEAD_BYTES};
 pub(crate) use record::{append_prelude, append_record, check_prelude, kind, parse_record};
 pub(crate) use seal::check as check_seal;
+pub(crate) use verify::{Damage, End, NeededFile, Verifier};
 pub(crate) use write::{AppendError, Wal, WalOptions, remove_up_to};
 
 /// Newest version of the log format that this program writes and reads.

@@ -58,7 +58,8 @@ pub(crate) fn check(storage: &dyn Storage, scan: &Scan) -> Result<(), OpenError>
         return Ok(());
     }
     let reason = format!(
-        "the WAL was longer at the last clean stop, so acknowledged writes are lost (to start without them, remove {})",
+        "the WAL was longer at the last clean stop, so acknowledged writes are lost (in a cluster of only this member, you may \
+         remove {} to start without them)",
         storage.path(FILE)
     );
     Err(OpenError::corrupt(storage.path(name), scan.end, reason))

@@ -14,8 +14,8 @@ use super::record::{ENTRY_DATA_OFFSET, ENTRY_NUMBERS_BYTES};
 use super::reserve::Reserve;
 use super::seal::Seal;
 use super::{
-    HardState, Meta, Position, Positions, RECORD_OVERHEAD_BYTES, Scan, WAL_MAGIC, WAL_VERSION,
-    append_prelude, append_record, kind, parse_segment_name, segment_name,
+    End, HardState, Meta, NeededFile, Position, Positions, RECORD_OVERHEAD_BYTES, Scan, WAL_MAGIC,
+    WAL_VERSION, append_prelude, append_record, kind, parse_segment_name, segment_name,
 };
 use crate::storage::{File, Storage, is_full, open_values};
 
@@ -373,6 +373,24 @@ impl Wal {
         while self.segments.len() > 1 && self.segments[1].2 <= index + 1 {
             self.segments.pop_front();
             self.closed_bytes.pop_front();
+        }
+    }
+
+    /// The segments, and how far each is durable.
+    pub(crate) fn needed_files(&self) -> impl Iterator<Item = NeededFile> {
+        self.segments.iter().enumerate().map(|(at, (name, _, first))| {
+            let closed = |(_, _, next): &(String, u64, u64)| End::Entries { first: *first, next: *next };
+            let end = self.segments.get(at + 1).map_or(End::Offset(self.offset), closed);
+            NeededFile { name: name.clone(), magic: WAL_MAGIC, end }
+        })
+    }
+
+    /// Closes the segment of this name if it is being written, so that a checkpoint can remove it.
+    pub(crate) fn abandon(&mut self, name: &str) -> Result<(), AppendError> {
+        match (&self.failed, self.segments.back()) {
+            (Some(error), _) => Err(AppendError::Failed(error.clone())),
+            (None, Some((active, ..))) if active == name => self.begin_segment(),
+            _ => Ok(()),
         }
     }
 

@@ -103,7 +103,9 @@ async fn a_wal_that_lost_its_end_after_a_clean_stop_is_refused() {
     storage.open(&name).unwrap().truncate(4096).unwrap();
     let error = open_in(Arc::new(storage.clone()), Config::new("sim")).err().unwrap().to_string();
     assert!(
-        error.contains("acknowledged writes are lost (to start without them, remove sim/wal.seal)"),
+        error.contains(
+            "writes are lost (in a cluster of only this member, you may remove sim/wal.seal to start"
+        ),
         "{error}"
     );
     assert_eq!(storage.content(&name).unwrap().len(), 4096);

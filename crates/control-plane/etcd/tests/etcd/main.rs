@@ -12,6 +12,7 @@ mod engine;
 mod idle;
 mod kill;
 mod peers;
+mod repair;
 mod rust_client;
 mod snapshot;
 mod support;

@@ -345,8 +345,11 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
         auto_compaction: auto_compaction(&flags)?,
         ..config
     };
-    let engine = isopod_etcd::open_member(config, bootstrap).context("failed to open the etcd store")?;
+    let remedy = "replace this member; only if no other member has the data, restore a snapshot";
+    let engine = isopod_etcd::open_member(config, bootstrap).map_err(|error| error.advising(remedy));
+    let engine = engine.context("failed to open the etcd store")?;
     until_signal(async |shutdown| {
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(engine.clone().keep_files_intact()));
         // Stopped last, since pending client requests may need the peers.
         let end = CancellationToken::new();
         let peers = tokio::spawn(isopod_etcd::serve_peers(engine.clone(), peers, peer_tls, end.clone()));

@@ -78,6 +78,12 @@ fn servers_are_rejoined_and_replaced_with_their_volumes() -> Result<()> {
     second.run(&page::joining(&rejoin, &format!("https://{VIP}:6443"), &token))?;
     database.verify("a rejoin", &[&first, &second, &third, &agent])?;
 
+    let damage = "dd if=/dev/urandom of=$(ls /var/lib/isopod/etcd/wal-* | head -n 1) bs=4k count=2 seek=1 conv=notrunc";
+    let refused = third.try_run(&format!("isopod down; {damage}; isopod up"))?;
+    ensure!(!refused.ok && refused.err.contains("nothing was changed: run `isopod rejoin"), "{refused:?}");
+    third.run(&page::joining(&rejoin, &first.url(), &token))?;
+    database.verify("a corrupt WAL", &[&first, &second, &third, &agent])?;
+
     let repository = shelf.path().join("repository").display().to_string();
     let as_here = |commands: &str| commands.replace("/mnt/backups", &repository);
     let [passphrase, create, _schedule, _verify] = page::commands("back-up-cluster.md", "Steps")?;
