@@ -232,7 +232,9 @@ impl Request<'_> {
     async fn blob(&self, repository: &Repository, digest: Digest) -> Outcome {
         let response =
             status(StatusCode::OK).header(DIGEST, digest.to_string()).header(ACCEPT_RANGES, "bytes");
-        let mut file = self.store(repository, move |store, name| store.blob(name, &digest)).await?;
+        // A pull verifies what it receives.
+        let open = if self.head.method == Method::HEAD { Registry::intact_blob } else { Registry::blob };
+        let mut file = self.store(repository, move |store, name| open(store, name, &digest)).await?;
         let size = isopod_files::blocking::run(|| file.metadata())?.len();
         let (response, Range { start, end }) =
             match self.header(RANGE).and_then(|text| byte_range(text, size)) {

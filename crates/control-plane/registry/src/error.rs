@@ -23,6 +23,8 @@ pub(crate) enum Error {
     ManifestInvalid(String),
     #[error("the repository has no such manifest")]
     ManifestUnknown,
+    #[error("the manifest is damaged on the registry's disk: push the image again")]
+    ManifestDamaged,
     #[error("invalid repository name")]
     NameInvalid,
     #[error("the repository does not exist")]
@@ -60,7 +62,7 @@ impl Error {
             Self::DigestInvalid(_) => (StatusCode::BAD_REQUEST, "DIGEST_INVALID"),
             Self::ManifestBlobUnknown(_) => (StatusCode::BAD_REQUEST, "MANIFEST_BLOB_UNKNOWN"),
             Self::ManifestInvalid(_) => (StatusCode::BAD_REQUEST, "MANIFEST_INVALID"),
-            Self::ManifestUnknown => (StatusCode::NOT_FOUND, "MANIFEST_UNKNOWN"),
+            Self::ManifestUnknown | Self::ManifestDamaged => (StatusCode::NOT_FOUND, "MANIFEST_UNKNOWN"),
             Self::NameInvalid => (StatusCode::BAD_REQUEST, "NAME_INVALID"),
             Self::NameUnknown => (StatusCode::NOT_FOUND, "NAME_UNKNOWN"),
             Self::TooLarge(_) => (StatusCode::PAYLOAD_TOO_LARGE, "SIZE_INVALID"),

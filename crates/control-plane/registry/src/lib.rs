@@ -38,7 +38,7 @@ pub use hosting::{publish_hosting, publish_hosting_of_copy};
 pub use inventory::{Entry, Kind, Pruned, Retention, Target};
 pub use server::{Clients, Listener};
 pub use space::{Usage, usage};
-pub use store::Registry;
+pub use store::{Registry, require_disk};
 
 /// The registry's directory in a server's data directory.
 pub const DIRECTORY: &str = "registry";

@@ -8,10 +8,12 @@
 //! | `lock` | held by whoever changes a record or removes a blob, and by a backup |
 //!
 //! A blob is on disk before a record names it, so a crash leaves at most a blob that the next sweep removes.
+//! A damaged blob or manifest is reported as unknown to a client that is about to push it, and the push replaces it.
+//! While the registry's own disk is not mounted, every request fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self, BufReader, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -76,8 +78,29 @@ impl std::fmt::Debug for Registry {
 
 /// Locks the registry in `root` until the file is closed.
 pub(crate) fn lock(root: &Path) -> io::Result<File> {
+    require_disk(root)?;
     let file = File::create(root.join("lock"))?;
     file.lock().map(|()| file)
+}
+
+/// Checks that `root` is not the directory below an unused mount point.
+///
+/// # Errors
+/// The registry has been on a disk of its own, which is not mounted.
+pub fn require_disk(root: &Path) -> io::Result<()> {
+    Ok(isopod_host::disk::Disk::of(root).require()?)
+}
+
+/// Creates what a registry needs, since its disk may have been mounted or replaced after the start.
+pub(crate) fn prepare(root: &Path) -> io::Result<()> {
+    require_disk(root)?;
+    for directory in [BLOBS, REPOSITORIES, UPLOADS] {
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(root.join(directory))?;
+    }
+    if let Err(error) = isopod_host::disk::Disk::of(root).remember() {
+        tracing::warn!(%error, "failed to record the registry's disk");
+    }
+    Ok(())
 }
 
 impl Registry {
@@ -90,8 +113,9 @@ impl Registry {
     }
 
     pub(crate) fn open_with(root: &Path, clock: Arc<dyn Clock>, measure: Measure) -> io::Result<Arc<Self>> {
-        for directory in [BLOBS, REPOSITORIES, UPLOADS] {
-            fs::DirBuilder::new().recursive(true).mode(0o700).create(root.join(directory))?;
+        match require_disk(root) {
+            Ok(()) => prepare(root)?,
+            Err(error) => tracing::error!(%error, "the registry refuses requests"),
         }
         let (swept, manifests) = (AtomicI64::new(0), Shares::new(MANIFESTS_MAX));
         Ok(Arc::new(Self {
@@ -130,6 +154,7 @@ impl Registry {
 
     /// `None` if the repository does not exist.
     pub(crate) fn record(&self, repository: &Repository) -> io::Result<Option<Record>> {
+        require_disk(&self.root)?;
         let record: Record = match fs::read(self.record_path(repository)) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
             read => serde_json::from_slice(&read?).map_err(|error| {
@@ -182,6 +207,7 @@ impl Registry {
     }
 
     pub(crate) fn repositories(&self) -> io::Result<Vec<Repository>> {
+        require_disk(&self.root)?;
         let names = fs::read_dir(self.root.join(REPOSITORIES))?.map(|entry| Ok(entry?.file_name()));
         let names: Vec<_> = names.collect::<io::Result<_>>()?;
         Ok(names.iter().filter_map(|name| Repository::of_file(name.to_str()?)).collect())
@@ -196,6 +222,18 @@ impl Registry {
             Err(error) if error.kind() == ErrorKind::NotFound => Err(Error::BlobUnknown),
             opened => Ok(opened?),
         }
+    }
+
+    /// As [`Self::blob`], for a client that skips the upload of a blob that is there.
+    pub(crate) fn intact_blob(&self, repository: &Repository, digest: &Digest) -> Result<File, Error> {
+        let file = self.blob(repository, digest)?;
+        if Digest::of(BufReader::with_capacity(1 << 17, &file), Some(digest))
+            .is_ok_and(|found| found == *digest)
+        {
+            return Ok(file);
+        }
+        tracing::warn!(%repository, %digest, "a blob of the registry is damaged, and the next push replaces it");
+        Err(Error::BlobUnknown)
     }
 
     /// Moves a verified file, which is on disk, into a repository.
@@ -220,7 +258,9 @@ impl Registry {
         digest: &Digest,
         from: &Repository,
     ) -> Result<(), Error> {
+        self.intact_blob(from, digest)?;
         self.change(repository, |record| {
+            // A sweep may have removed it meanwhile.
             self.blob(from, digest)?;
             record.blobs.insert(digest.clone(), self.now());
             Ok(())
@@ -246,8 +286,13 @@ impl Registry {
             })
         };
         let (digest, manifest) = self.read(repository, find)?.flatten().ok_or(Error::ManifestUnknown)?;
-        let bytes = fs::read(self.blob_path(&digest))?;
-        Ok((digest, manifest.descriptor.media_type, bytes))
+        match fs::read(self.blob_path(&digest)) {
+            Ok(bytes) if Digest::of(&bytes[..], Some(&digest))? == digest => {
+                Ok((digest, manifest.descriptor.media_type, bytes))
+            }
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+            _ => Err(Error::ManifestDamaged),
+        }
     }
 
     /// Returns the manifest's digest, and that of its subject.

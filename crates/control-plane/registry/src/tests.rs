@@ -176,6 +176,28 @@ async fn blob_is_stored_once_and_visible_only_where_it_was_pushed_or_mounted() {
 }
 
 #[tokio::test]
+async fn damaged_blobs_and_manifests_are_unknown_to_a_push_which_replaces_them() {
+    let client = Client::new();
+    let (image, layer) = (client.push("app", "1", "layer").await, digest("layer"));
+    for damaged in [&image, &layer] {
+        fs::write(client.registry.blob_path(damaged), "LAYER").unwrap();
+    }
+    let checks = [
+        (format!("HEAD /v2/app/blobs/{layer}"), 404, 200),
+        ("HEAD /v2/app/manifests/1".to_owned(), 404, 200),
+        (format!("POST /v2/other/blobs/uploads/?mount={layer}&from=app"), 202, 201),
+    ];
+    for (request, damaged, _) in &checks {
+        assert_eq!(client.send(request, "").await.status, *damaged, "{request}");
+    }
+    client.push("app", "1", "layer").await;
+    for (request, _, repaired) in &checks {
+        assert_eq!(client.send(request, "").await.status, *repaired, "{request}");
+    }
+    assert_eq!(client.send(&format!("GET /v2/app/blobs/{layer}"), "").await.body, "layer");
+}
+
+#[tokio::test]
 async fn only_deletion_frees_an_image_and_a_backup_keeps_it() {
     let (client, copy) = (Client::new(), tempfile::tempdir().unwrap());
     let old = client.push("app", "1", "old").await;

@@ -57,6 +57,7 @@ impl Registry {
     }
 
     pub(crate) fn begin_upload(&self, repository: &Repository) -> Result<Upload, Error> {
+        crate::store::prepare(&self.root)?;
         if self.expire_uploads()? + self.uploads_of(repository)?.len() >= UPLOADS_MAX {
             return Err(Error::TooManyUploads);
         }

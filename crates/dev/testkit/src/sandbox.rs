@@ -27,8 +27,15 @@ const DISK_WAITS: &str = "ISOPOD_TEST_DISK_WAITS";
 const ERROR_LINES: usize = 60;
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// Directories with fixed paths in which nodes and container runtimes keep state.
-const PRIVATE_DIRECTORIES: [&str; 6] =
-    ["/run/netns", "/run/cdi", "/run/containerd", "/run/isopod", "/var/lib/kubelet", "/var/log"];
+const PRIVATE_DIRECTORIES: [&str; 7] = [
+    "/run/netns",
+    "/run/cdi",
+    "/run/containerd",
+    "/run/isopod",
+    "/var/lib/isopod-disks",
+    "/var/lib/kubelet",
+    "/var/log",
+];
 
 /// Joins the cgroups listed before `--`, makes them the root of a cgroup namespace, and runs the remaining arguments.
 /// On cgroup v2 only a cgroup without processes can enable controllers for its children, hence the move to `init`.

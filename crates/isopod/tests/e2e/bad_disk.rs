@@ -1,4 +1,4 @@
-//! A server whose store is on a disk that fails, or that is not mounted.
+//! A server whose store or data directory is on a disk that fails, or that is not mounted.
 
 use crate::{binary, sandbox};
 use anyhow::{Result, ensure};
@@ -58,14 +58,69 @@ fn a_store_whose_disk_is_not_mounted_is_not_replaced_by_an_empty_one() -> Result
     shell(&cluster, "test -s etcd/wal.seal; umount etcd")?;
     for command in ["up", "server"] {
         let refused = run(&mut cluster.isopod_command(&[command], &["--disable-agent"]), None)?;
-        ensure!(!refused.ok && refused.err.contains("has no data: mount its disk"), "{refused:?}");
+        ensure!(!refused.ok && refused.err.contains("is not mounted at"), "{refused:?}");
     }
+    // As after a start by a release that kept no such record.
+    shell(&cluster, "rm etcd.disk")?;
+    let refused = run(&mut cluster.isopod_command(&["server"], &["--disable-agent"]), None)?;
+    ensure!(!refused.ok && refused.err.contains("has no data: mount its disk"), "{refused:?}");
     shell(&cluster, "rmdir etcd; mount --mkdir -o loop ../disk etcd")?;
     cluster.launch()?;
     cluster.wait_ready()?;
     cluster.kubectl(&["get", "configmap", "before"])?;
     cluster.terminate()?;
     shell(&cluster, "umount etcd")
+}
+
+#[test]
+fn a_data_directory_whose_disk_is_not_mounted_gets_no_new_cluster_until_a_purge() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions { flags: vec!["--disable-agent".into()] })?;
+    let (data, disk) = (cluster.data_dir(), cluster.directory.path().join("disk"));
+    let mount = || run_ok(Command::new("mount").args(["--mkdir", "--bind"]).arg(&disk).arg(&data));
+    let unmount = || run_ok(Command::new("umount").arg(&data));
+    std::fs::create_dir(&disk)?;
+    mount()?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    cluster.kubectl(&["create", "namespace", "before"])?;
+    cluster.terminate()?;
+    unmount()?;
+    for words in [&["up", "--disable-agent"][..], &["server", "--disable-agent"], &["status"]] {
+        let refused = run(&mut cluster.isopod_command(&words[..1], &words[1..]), None)?;
+        ensure!(!refused.ok && refused.err.contains("is not mounted at"), "{refused:?}");
+    }
+    ensure!(data.read_dir()?.count() == 0, "files were written below the mount point");
+
+    mount()?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    cluster.kubectl(&["get", "namespace", "before"])?;
+    cluster.terminate()?;
+    cluster.isopod(&["down"], &["--purge"])?;
+    unmount()?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    ensure!(!cluster.kubectl_try(&["get", "namespace", "before"])?.ok);
+    Ok(())
+}
+
+#[test]
+fn a_new_disk_below_a_symlinked_data_directory_is_accepted() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions { flags: vec!["--disable-agent".into()] })?;
+    let parent = cluster.directory.path().to_owned();
+    let change = |script: &str| run_ok(Command::new("sh").args(["-ec", script]).current_dir(&parent));
+    change("mount --mkdir -t tmpfs -o mode=755 old srv; mkdir srv/isopod; ln -s srv/isopod data")?;
+    for replacement in ["umount srv; mount -t tmpfs -o mode=755 new srv", "umount srv"] {
+        cluster.launch()?;
+        cluster.wait_ready()?;
+        cluster.terminate()?;
+        change(replacement)?;
+    }
+    let refused = run(&mut cluster.isopod_command(&["up"], &["--disable-agent"]), None)?;
+    ensure!(!refused.ok && refused.err.contains("is not mounted at"), "{refused:?}");
+    change("rm data").map(drop)
 }
 
 #[test]

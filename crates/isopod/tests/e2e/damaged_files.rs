@@ -53,7 +53,9 @@ struct Row {
 /// The paths in the first column, in which `*` is part of a name, and a directory stands for all that is in it.
 fn table() -> Result<Vec<Row>> {
     let mut rows = Vec::new();
-    for line in MANUAL.lines().filter(|line| line.starts_with("| `")) {
+    for line in
+        MANUAL.lines().take_while(|line| !line.starts_with("## ")).filter(|line| line.starts_with("| `"))
+    {
         let cells: Vec<&'static str> = line.split('|').map(str::trim).collect();
         let kind = match cells[3] {
             "precious" => Kind::Precious,

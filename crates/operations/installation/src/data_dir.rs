@@ -2,6 +2,7 @@
 
 use crate::{foreign_entries, process};
 use anyhow::{Context, Result, bail};
+use isopod_host::disk::{self, Disk};
 use isopod_host::mounts::Mount;
 use isopod_rules::local_volumes::LOCAL_VOLUME_DIR;
 use nix::fcntl::{Flock, FlockArg};
@@ -37,14 +38,23 @@ const OURS: &[&str] = &[
 /// Files that identify a data directory, unlike names that also occur in /var/lib or /run.
 pub const MARKERS: &[&str] = &["lock", "server.log", crate::run_dir::RUN_DIR_FILE];
 /// What a fresh file system has.
-const NOBODYS: &[&str] = &["lost+found"];
+const NOBODYS: &[&str] = &["lost+found", disk::MARKER];
+/// Where a machine records which of its data directories are on other disks.
+const DISK_RECORDS: &str = "/var/lib/isopod-disks";
+/// Entries without whose disk a server or agent does not start. The registry and the local volumes wait for theirs.
+const VITAL: [&str; 2] = ["etcd", "kubelet"];
 
 /// Creates the directory with mode 0700, or restricts an existing one to that mode.
 ///
 /// Fails without changes if it belongs to another user, or if it is accessible to others and holds foreign files: it
-/// may be `/tmp`. Also fails if another user has put files into it, or could replace it.
+/// may be `/tmp`. Also fails if another user has put files into it, or could replace it, and if its disk is not mounted.
 pub fn prepare(path: &Path) -> Result<()> {
+    require_mounted(path)?;
     if !path.exists() {
+        // The record says that the disk is mounted, so it is a new one.
+        if let (Ok(target), true) = (path.read_link(), record_of(path).exists()) {
+            isopod_pki::make_directory(&path.with_file_name(target))?;
+        }
         foreign_entries::require_safe_place(path, false)?;
     }
     isopod_pki::make_directory(path)?;
@@ -52,6 +62,38 @@ pub fn prepare(path: &Path) -> Result<()> {
     // Again, since others could write until now.
     foreign_entries::refuse(path)?;
     foreign_entries::require_safe_place(path, path.join("lock").exists())
+}
+
+fn record_of(path: &Path) -> PathBuf {
+    let absolute: PathBuf =
+        std::path::absolute(path).unwrap_or_else(|_| path.to_owned()).components().collect();
+    Path::new(DISK_RECORDS)
+        .join(absolute.to_string_lossy().trim_start_matches('/').replace('-', "--").replace('/', "-"))
+}
+
+fn own_disk(path: &Path) -> Disk {
+    // The target of a symlink is missing on a new disk too.
+    Disk::new(
+        &path.read_link().map_or(path.to_owned(), |target| path.with_file_name(target)),
+        record_of(path),
+    )
+}
+
+fn vital_disks(path: &Path) -> impl Iterator<Item = Disk> {
+    [own_disk(path)].into_iter().chain(VITAL.map(|entry| Disk::of(&path.join(entry))))
+}
+
+/// Fails if a server or agent has run with the directory, or its store, on a disk that is not mounted now.
+pub fn require_mounted(path: &Path) -> Result<(), disk::NotMounted> {
+    vital_disks(path).try_for_each(|disk| disk.require())
+}
+
+/// Accepts any directory at this path from now on.
+pub fn forget_disk(path: &Path) -> Result<()> {
+    own_disk(path).forget().with_context(|| format!("failed to update {DISK_RECORDS}"))?;
+    // It stays if it has the records of other data directories.
+    let _ = std::fs::remove_dir(DISK_RECORDS);
+    Ok(())
 }
 
 fn restrict(path: &Path) -> Result<()> {
@@ -80,8 +122,15 @@ fn restrict(path: &Path) -> Result<()> {
         .with_context(|| format!("failed to restrict {}", path.display()))
 }
 
-/// Locks the data directory against a second server or agent.
+/// Locks the data directory against a second server or agent, and records its disks.
 pub fn lock(data_dir: &Path) -> Result<Flock<File>> {
+    require_mounted(data_dir)?;
+    for error in vital_disks(data_dir).filter_map(|disk| disk.remember().err()) {
+        // A user other than root, or a rootless server, cannot write below /var/lib.
+        if !matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) {
+            tracing::warn!(%error, "failed to record the disk of the data directory");
+        }
+    }
     let path = data_dir.join("lock");
     let file = File::create(&path).with_context(|| format!("failed to create {}", path.display()))?;
     // A server that was just killed holds its lock until the kernel has finished tearing it down.
@@ -145,24 +194,25 @@ pub fn disks(path: &Path) -> Vec<PathBuf> {
 /// itself; all its other mounts and the runtime's are deeper.
 fn disks_in(table: &[Mount], path: &Path) -> Vec<PathBuf> {
     let (around, volumes) = (isopod_host::mounts::containing(table, path), path.join(LOCAL_VOLUME_DIR));
-    let is_bound_to_itself = |mount: &Mount| {
-        around.is_some_and(|around| {
-            let below = mount.point.strip_prefix(&around.point);
-            around.device == mount.device && below.is_ok_and(|below| around.root.join(below) == mount.root)
-        })
-    };
     let is_disk = |mount: &&Mount| {
         let parent = mount.point.parent();
         let is_in_place = parent == Some(path) || mount.point == volumes || parent == Some(&volumes);
-        is_in_place && !is_bound_to_itself(mount)
+        is_in_place && !around.is_some_and(|around| mount.shows_its_place_in(around))
     };
     table.iter().filter(is_disk).map(|mount| mount.point.clone()).collect()
 }
 
 /// Fails if one of these entries is a mount point, before a command that would move it aside changes anything.
 pub fn require_movable(path: &Path, entries: &[&str]) -> Result<()> {
+    require_mounted(path)?;
     match disks(path).into_iter().find(|disk| entries.iter().any(|entry| disk.ends_with(entry))) {
-        Some(disk) => bail!("{} is a mount point and cannot be replaced: unmount it first", disk.display()),
+        Some(disk) => bail!(
+            "{0} is a mount point and cannot be replaced: run `isopod down`, unmount it, remove {1} if that exists, and run \
+             this command again. To use the disk afterwards, run `isopod down` again, set the disk's old files aside, move \
+             the new content of {0} to the disk, and mount it",
+            disk.display(),
+            disk.with_extension("disk").display()
+        ),
         None => Ok(()),
     }
 }

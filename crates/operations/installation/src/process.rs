@@ -72,6 +72,9 @@ impl Process {
     /// The running server or agent, for a command that needs one.
     pub fn running(data_dir: &Path) -> Result<Self> {
         crate::data_dir::require_entry(data_dir)?;
+        if Self::of(data_dir).is_none() {
+            crate::data_dir::require_mounted(data_dir)?;
+        }
         let (directory, start) = (data_dir.display(), || start_hint(data_dir));
         // A service that fails at every start looks the same.
         let log = || Service::of(data_dir).map(|service| format!("; its log is {}", service.log()));

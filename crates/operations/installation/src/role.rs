@@ -61,6 +61,7 @@ pub enum StoreKind<'a> {
 
 /// Fails if a server with this store would create a new cluster in a directory that belongs to one.
 pub fn check_server(data_dir: &Path, store: StoreKind<'_>) -> Result<()> {
+    crate::data_dir::require_mounted(data_dir)?;
     refuse_agent(data_dir)?;
     let marker = data_dir.join(EXTERNAL_STORE);
     let has_store = !matches!(store, StoreKind::Embedded) || data_dir.join("etcd").exists();

@@ -45,6 +45,12 @@ pub fn run(args: DownArgs) -> LocalBoxFuture<'static, Result<()>> {
         data_dir::require_entry(data_dir)?;
         if args.purge {
             data_dir::require_ours(data_dir)?;
+            if data_dir::require_mounted(data_dir).is_err() {
+                eprintln!(
+                    "warning: a disk of {} is not mounted, so its data and keys stay on it",
+                    data_dir.display()
+                );
+            }
             isopod_kubelet::require_own_pods(data_dir)?;
             let departure = purge::Departure::of(data_dir).await;
             departure.iter().for_each(|departure| eprintln!("warning: {}", departure.warning));
@@ -112,6 +118,7 @@ pub fn run(args: DownArgs) -> LocalBoxFuture<'static, Result<()>> {
                 println!("removed {}", run_dir.display());
             }
         }
+        data_dir::forget_disk(data_dir)?;
         remove_data(data_dir)?;
         println!("removed {}", data_dir.display());
         Ok(())

@@ -34,6 +34,12 @@ impl Mount {
     pub fn has_option(&self, name: &str) -> bool {
         self.options.iter().any(|option| option == name)
     }
+
+    /// Whether this mount shows the directory that `around` has at the same place, as a bind mount to itself does.
+    pub fn shows_its_place_in(&self, around: &Self) -> bool {
+        let below = self.point.strip_prefix(&around.point);
+        around.device == self.device && below.is_ok_and(|below| around.root.join(below) == self.root)
+    }
 }
 
 /// All mounts, in the kernel's order.

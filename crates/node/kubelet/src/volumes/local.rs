@@ -4,7 +4,8 @@
 //! single path component.
 //!
 //! Beside the root, one file for each volume names its claim. It shows that the node has had the volume, even if the root
-//! is a disk that is not mounted, and lets commands name the claim while the node is stopped.
+//! is a disk that is not mounted, and lets commands name the claim while the node is stopped. While that disk is missing,
+//! no volume is created, and none counts as removed.
 
 use std::fs;
 use std::io;
@@ -12,6 +13,7 @@ use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Component, Path, PathBuf};
 
 use isopod_dir_tree::transfer::Incoming;
+use isopod_host::disk::Disk;
 
 use super::mounts;
 
@@ -63,6 +65,7 @@ pub(crate) fn claim_file(root: &Path, name: &str) -> PathBuf {
 /// A missing directory is created only if the volume `is_new` and this node has never had it. Otherwise it stays missing.
 pub(super) fn prepare(root: &Path, name: &str, claim: &str, is_new: bool, bytes: u64) -> io::Result<bool> {
     let (path, record) = (root.join(name), claim_file(root, name));
+    Disk::of(root).require()?;
     if !path.try_exists()? {
         if !is_new || record.try_exists()? {
             return Ok(false);
@@ -70,7 +73,7 @@ pub(super) fn prepare(root: &Path, name: &str, claim: &str, is_new: bool, bytes:
         make(root, name, &path)?;
     }
     // A full disk must not keep a pod from its data.
-    if let Err(error) = record_claim(&record, claim) {
+    if let Err(error) = record_claim(&record, claim).and_then(|()| Disk::of(root).remember()) {
         tracing::warn!(volume = name, %error, "failed to record the claim of a local volume");
     }
     isopod_dir_tree::limit(fs::File::open(path)?, bytes).or_else(|error| {
@@ -105,6 +108,7 @@ fn make(root: &Path, name: &str, path: &Path) -> io::Result<()> {
 /// Removes the directory of a volume with all that is in it.
 pub(crate) fn remove(root: &Path, name: &str) -> io::Result<()> {
     let path = directory(root, name)?;
+    Disk::of(root).require()?;
     mounts::remove_tree(&incoming_directory(root, name))?;
     // A partly removed directory must not pass for a volume. It is moved into a directory of the node's own, which
     // accepts its entries whatever quotas a container has given them.
@@ -151,7 +155,9 @@ pub(crate) fn incoming_directory(root: &Path, name: &str) -> PathBuf {
 /// The name is invalid, another transfer is writing the volume, or the disk fails.
 pub fn receive(root: &Path, name: &str, transfer: &str, capacity_bytes: Option<u64>) -> io::Result<Incoming> {
     directory(root, name)?;
+    Disk::of(root).require()?;
     fs::DirBuilder::new().recursive(true).mode(0o711).create(root)?;
+    Disk::of(root).remember()?;
     let incoming = Incoming::open(&incoming_directory(root, name), transfer)?;
     // A quota can be given only to an empty directory.
     let limit = |bytes| isopod_dir_tree::limit(fs::File::open(incoming.tree())?, bytes);
