@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokens::ServerTokens;
 
-pub(crate) use quota::{Quota, usable_memory_bytes};
+pub(crate) use quota::Quota;
 pub(crate) use tokens::join;
 
 /// The configuration of `isopod server`: its flags, and the values that are computed from them.

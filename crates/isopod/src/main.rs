@@ -360,7 +360,7 @@ fn main() -> ExitCode {
         let session = rootless::enter(&command)?;
         let mut workers = None;
         if is_component(&command) {
-            workers = small_machine::adapt(config::usable_memory_bytes());
+            workers = small_machine::adapt(isopod_host::memory::usable_bytes());
             log_writer::start();
         }
         // A standalone etcd lends one of its workers to a lone writer.

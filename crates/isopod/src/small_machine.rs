@@ -29,7 +29,6 @@ unsafe extern "C" {
 
 /// Adapts the process to the memory that it may use, before it starts threads. Returns the number of workers if that is limited.
 pub(crate) fn adapt(memory_bytes: Option<u64>) -> Option<usize> {
-    isopod_runtime::images::limit_zstd_windows(memory_bytes?);
     memory_bytes.filter(|bytes| *bytes <= SMALL_BYTES_MAX)?;
     isopod_runtime::images::unpack_with_little_memory();
     let (start, end) = (&raw const __ehdr_start, &raw const _edata);

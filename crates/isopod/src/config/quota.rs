@@ -8,7 +8,6 @@
 use anyhow::{Context, Result, bail};
 use isopod_api::quantity::Quantity;
 use isopod_etcd::{DEFAULT_QUOTA_BYTES, Engine};
-use isopod_host::cgroups::{CGROUP_MOUNT, Membership, OWN_MEMBERSHIPS};
 use std::path::{Path, PathBuf};
 
 /// The smallest quota: its history budget still holds a few of the largest objects.
@@ -54,8 +53,8 @@ pub(crate) struct Quota {
 impl Quota {
     pub(crate) fn new(flag: Option<u64>, data_dir: &Path) -> Quota {
         let floor_file = data_dir.join(FLOOR_FILE);
-        let floor = read(&floor_file).and_then(|text| text.trim().parse().ok());
-        Quota { flag, memory_bytes: usable_memory_bytes(), floor_file, floor }
+        let floor = std::fs::read_to_string(&floor_file).ok().and_then(|text| text.trim().parse().ok());
+        Quota { flag, memory_bytes: isopod_host::memory::usable_bytes(), floor_file, floor }
     }
 
     /// The quota in bytes. Until the floor is known, the default is the largest one.
@@ -88,66 +87,12 @@ impl Quota {
     }
 }
 
-fn read(path: &Path) -> Option<String> {
-    std::fs::read_to_string(path).ok()
-}
-
-/// The least of the machine's memory and the limits of this process's cgroup and its ancestors.
-pub(crate) fn usable_memory_bytes() -> Option<u64> {
-    memory_bytes(read)
-}
-
-fn memory_bytes(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
-    let meminfo = read(Path::new("/proc/meminfo")).unwrap_or_default();
-    let total = meminfo.lines().find_map(|line| line.strip_prefix("MemTotal:")?.strip_suffix("kB"));
-    let mut limits: Vec<u64> = Vec::new();
-    limits.extend(total.and_then(|kib| kib.trim().parse::<u64>().ok()).map(|kib| kib.saturating_mul(1024)));
-    let own = read(Path::new(OWN_MEMBERSHIPS)).unwrap_or_default();
-    let v1 = Membership::v1(&own, "memory").map(|own| (own, "memory", &["memory.limit_in_bytes"][..]));
-    let v2 = Membership::v2(&own).map(|own| (own, "", &["memory.max", "memory.high"][..]));
-    for (own, hierarchy, files) in v1.into_iter().chain(v2) {
-        // In a container without a cgroup namespace the path is the host's, and only the mount's root exists.
-        for ancestor in Path::new(own.relative_path()).ancestors() {
-            let directory = Path::new(CGROUP_MOUNT).join(hierarchy).join(ancestor);
-            limits.extend(
-                files.iter().filter_map(|file| read(&directory.join(file))?.trim().parse::<u64>().ok()),
-            );
-        }
-    }
-    limits.into_iter().min()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use isopod_kv::PutRequest;
 
     const MIB: u64 = 1 << 20;
-
-    #[test]
-    fn memory_is_the_lowest_limit_of_machine_and_cgroups() {
-        let v2 = ("/proc/self/cgroup", "0::/system.slice/isopod.service\n");
-        let v1 = ("/proc/self/cgroup", "5:cpu,cpuacct:/a\n4:memory:/docker/abc\n0::/\n");
-        let service = "/sys/fs/cgroup/system.slice/isopod.service/memory.max";
-        let cases: [(&[(&str, &str)], u64); 6] = [
-            (&[], 4096 * MIB),
-            (&[v2, (service, "max\n")], 4096 * MIB),
-            (&[v2, (service, "2000\n"), ("/sys/fs/cgroup/system.slice/memory.max", "1000\n")], 1000),
-            (&[("/proc/self/cgroup", "0::/\n"), ("/sys/fs/cgroup/memory.high", "3000\n")], 3000),
-            (&[v1, ("/sys/fs/cgroup/memory/memory.limit_in_bytes", "4000\n")], 4000),
-            (
-                &[v1, ("/sys/fs/cgroup/memory/docker/abc/memory.limit_in_bytes", "9223372036854771712\n")],
-                4096 * MIB,
-            ),
-        ];
-        for (files, want) in cases {
-            let all = [files, &[("/proc/meminfo", "MemTotal:        4194304 kB\nMemFree: 1 kB\n")]].concat();
-            let read =
-                |path: &Path| all.iter().find(|file| Path::new(file.0) == path).map(|file| file.1.to_owned());
-            assert_eq!(memory_bytes(read), Some(want), "{files:?}");
-        }
-        assert_eq!(memory_bytes(|_| None), None);
-    }
 
     #[test]
     fn the_default_is_a_quarter_of_the_memory_within_bounds() {

@@ -122,3 +122,37 @@ fn a_server_starts_and_an_image_is_removed_without_free_bytes_or_inodes() -> Res
     cluster.isopod(&["down"], &[])?;
     run_ok(Command::new("umount").args(["--lazy", "--recursive"]).arg(&disk)).map(drop)
 }
+
+#[test]
+fn an_import_that_would_cause_evictions_is_refused() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    let (disk, scratch) = (cluster.data_dir(), cluster.directory.path().to_owned());
+    let config = json!({"apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
+        "evictionHard": {"nodefs.available": "100Mi"}});
+    std::fs::write(scratch.join("kubelet.json"), config.to_string())?;
+    cluster.add_flag(&format!("--kubelet-config={}", scratch.join("kubelet.json").display()));
+    run_ok(
+        Command::new("mount").args(["--mkdir", "-t", "tmpfs", "-o", "size=256m,mode=700", "disk"]).arg(&disk),
+    )?;
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    until("the kubelet has measured its disk", TIMEOUT, || {
+        Ok(disk.join("runtime/eviction-thresholds").metadata()?)
+    })?;
+    let script = r#"head -c 180M /dev/zero > file; tar cf layer file
+        echo '{"rootfs": {"type": "layers", "diff_ids": ["sha256:'$(sha256sum < layer | cut -c -64)'"]}}' > config
+        echo '[{"Config": "config", "RepoTags": ["large:1"], "Layers": ["layer"]}]' > manifest.json
+        tar cf large.tar layer config manifest.json; zstd -q large.tar"#;
+    run_ok(Command::new("sh").args(["-ec", script]).current_dir(&scratch))?;
+    for archive in ["large.tar", "large.tar.zst"] {
+        let refusal = cluster.import(&scratch.join(archive)).err().map(|error| format!("{error:#}"));
+        ensure!(refusal.as_ref().is_some_and(|text| text.contains("less than 100 MiB free")), "{refusal:?}");
+    }
+    cluster.import(&busybox(BUSYBOX)?.write(&scratch)?)?;
+    let events = cluster.kubectl(&["get", "events"])?;
+    ensure!(!events.contains("EvictionThresholdMet"), "{events}");
+    cluster.terminate()?;
+    cluster.isopod(&["down"], &[])?;
+    run_ok(Command::new("umount").args(["--lazy", "--recursive"]).arg(&disk)).map(drop)
+}

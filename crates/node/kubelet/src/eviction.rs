@@ -13,6 +13,7 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::core::Pod;
 use isopod_client::Clock;
 use isopod_cri::{RuntimeService, v1};
+use isopod_host::reserve::Reserve;
 use isopod_kubelet_core::Ending;
 use isopod_kubelet_core::evict::{self, Candidate, Resource};
 use isopod_kubelet_core::stored::Disks;
@@ -55,9 +56,16 @@ pub(crate) async fn run(cx: Arc<Context>, changed: Arc<Notify>) {
     let hold =
         SignedDuration::try_from(cx.config.eviction.pressure_transition).unwrap_or(SignedDuration::ZERO);
     let mut watch = Watch::default();
+    let mut published = None;
     let mut relief: Option<AbortOnDropHandle<()>> = None;
     loop {
         let (seen, disks) = signals::observe(&cx).await;
+        let reserve = image_reserve(&all, &seen, disks);
+        if cx.config.is_on_host() && published.replace(reserve) != Some(reserve) {
+            let directory = cx.config.runtime_dir.clone();
+            // An external runtime has no such directory.
+            tokio::task::spawn_blocking(move || drop(reserve.publish(&directory)));
+        }
         let verdict = watch.look(&all, &seen, hold, cx.clock.now());
         let before = std::mem::replace(&mut *cx.conditions.pressure.write(), verdict.pressure);
         if before != verdict.pressure {
@@ -79,6 +87,19 @@ pub(crate) async fn run(cx: Arc<Context>, changed: Arc<Notify>) {
         }
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// The highest thresholds of the filesystem that has the images.
+fn image_reserve(all: &[Threshold], seen: &Observations, disks: Disks) -> Reserve {
+    let highest = |resource| {
+        let applies = |limit: &&Threshold| {
+            limit.signal.resource() == resource && (disks == Disks::Shared || is_of_images(limit.signal))
+        };
+        let amount =
+            |limit: &Threshold| Some(limit.value.of(seen.get(&limit.signal)?.capacity).unsigned_abs());
+        all.iter().filter(applies).filter_map(amount).max().unwrap_or(0)
+    };
+    Reserve { bytes: highest(Resource::Disk), inodes: highest(Resource::Inodes) }
 }
 
 /// Removes the logs of deleted pods, the containers of finished pods and unused images where that helps, and evicts a

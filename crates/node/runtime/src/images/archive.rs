@@ -12,6 +12,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
 
+use isopod_host::reserve::Reserve;
 use layout::ArchivedImage;
 use members::Archive;
 
@@ -20,7 +21,7 @@ use super::layers::Keep;
 use super::{ImageConfig, ImageStore, ImportOptions, parse_reference};
 use crate::error::{Context, Error};
 
-/// Imports every image of the archive.
+/// Imports every image of the archive, unless that would make the kubelet evict pods.
 pub(crate) fn import(store: &ImageStore, path: &Path, options: &ImportOptions) -> Result<Vec<String>, Error> {
     let busy = store.busy()?;
     let imported = Archive::open(store, path).and_then(|archive| {
@@ -106,10 +107,11 @@ fn install(
     }
     let mut seen = BTreeSet::new();
     digests.retain(|name| seen.insert(name.clone()));
+    let reserve = Reserve::of(&store.root);
     store.install_layers(&config.chain_ids(), &|stack, i| {
         let (blob, diff_id) = (&image.layers[i], &config.diff_ids[i]);
         let stage = |source: &mut (dyn Read + Send)| {
-            store.stage(Keep::Nothing, stack, i, diff_id, source, &|_| Ok(()))
+            store.stage(Keep::Nothing, stack, i, diff_id, source, &|_| reserve.require_room(&store.root))
         };
         let mut member = archive.member(&blob.path)?;
         let Some(wanted) = &blob.digest else { return stage(&mut member) };

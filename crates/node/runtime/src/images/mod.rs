@@ -47,7 +47,6 @@ mod zstd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use self::zstd::limit_zstd_windows;
 pub use config::ImageConfig;
 pub use content::{ContentStore, StoredImage};
 use index::Index;

@@ -3,9 +3,11 @@
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::fs::File;
-use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::io::{BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use isopod_host::reserve::Reserve;
 
 use super::compression::decompressed;
 use crate::error::{Context, Error};
@@ -51,7 +53,14 @@ impl Archive {
             Some(content) => {
                 let mut plain = store.temporary()?;
                 let mut content = BufReader::with_capacity(COPY_BYTES, content.take(ARCHIVE_BYTES_MAX + 1));
-                let bytes = std::io::copy(&mut content, &mut plain).what(what)?;
+                let (reserve, mut bytes) = (Reserve::of(&store.root), 0);
+                while let chunk @ [_, ..] = content.fill_buf().what(what)? {
+                    let length = chunk.len();
+                    let written = reserve.require_room(&store.root).and_then(|()| plain.write_all(chunk));
+                    written.what(|| format!("decompress {}", path.display()))?;
+                    content.consume(length);
+                    bytes += length as u64;
+                }
                 if bytes > ARCHIVE_BYTES_MAX {
                     let message =
                         format!("{} unpacks to more than {ARCHIVE_BYTES_MAX} bytes", path.display());

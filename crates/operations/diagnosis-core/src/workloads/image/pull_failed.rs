@@ -14,6 +14,12 @@ pub(super) fn explain(case: &Case, image: &str, message: &str) -> Step {
             "is not built for the node's architecture",
             "build the image for this architecture too, or select a node with the image's architecture",
         )
+    } else if has(&["zstd window"]) {
+        (
+            "PullFailed",
+            "needs more memory to unpack than the node has free",
+            "compress the image with gzip or with zstd's default window, or free memory on the node",
+        )
     } else if has(&["toomanyrequests", "too many requests", " 429 ", ": 429"]) {
         (
             "PullRateLimited",
