@@ -318,6 +318,7 @@ fn manage_host(
     tasks.spawn(image_gc::run(kubelet.images.clone(), kubelet.tracer.clone()));
     tasks.spawn(logs::rotate::run(subsystems::log_rotation(kubelet)));
     tasks.spawn(logs::kept::run(kubelet.kept_logs.clone()));
+    tasks.spawn(volumes::payload_watch::run(kubelet.pods.clone()));
 }
 
 async fn keep_house(kubelet: Arc<Kubelet>, gauges: Arc<Gauges>) {

@@ -5,7 +5,7 @@ use crate::log_budget::Budget;
 use crate::process::Process;
 use anyhow::{Context, Result};
 use std::fs::{File, OpenOptions};
-use std::io::{Read, Seek, SeekFrom};
+use std::io::{ErrorKind, Read, Seek, SeekFrom};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -75,12 +75,13 @@ fn redirect(log: &File) -> Result<()> {
     nix::unistd::dup2_stderr(log).context("failed to redirect standard error")
 }
 
-/// Rotates the log if it has reached `bytes_max`, and returns whether it did.
+/// Starts a new log if the current one has reached `bytes_max` or was deleted, and returns whether it did.
 fn rotate(path: &Path, bytes_max: u64, redirect: impl Fn(&File) -> Result<()>) -> Result<bool> {
-    if std::fs::metadata(path).with_context(|| format!("failed to stat {}", path.display()))?.len()
-        < bytes_max
-    {
-        return Ok(false);
+    match std::fs::metadata(path) {
+        Ok(log) if log.len() < bytes_max => return Ok(false),
+        Ok(_) => {}
+        Err(error) if error.kind() == ErrorKind::NotFound => return redirect(&open(path)?).map(|()| true),
+        Err(error) => return Err(error).with_context(|| format!("failed to stat {}", path.display())),
     }
     let old = |n: u32| PathBuf::from(format!("{}.{n}", path.display()));
     for n in (1..OLD_FILES_MAX).rev() {
@@ -136,6 +137,11 @@ mod tests {
         assert!(read(".2").starts_with("line 20\n") && read(".1").ends_with("line 39\n"));
         assert_eq!((read(".1").lines().count(), read("").as_str()), (10, ""));
         assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+
+        std::fs::remove_file(&path).unwrap();
+        rotate(&path, 80, follow).unwrap();
+        writeln!(log.borrow_mut(), "after the deletion").unwrap();
+        assert_eq!(read(""), "after the deletion\n");
     }
 
     #[test]

@@ -6,7 +6,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::Write as _;
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -195,6 +195,9 @@ struct Rotating {
 }
 
 fn open(path: &Path) -> std::io::Result<File> {
+    if let Some(directory) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
+    }
     let file = OpenOptions::new().create(true).append(true).mode(0o600).open(path)?;
     // An existing file may be readable by other users.
     file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
@@ -203,9 +206,6 @@ fn open(path: &Path) -> std::io::Result<File> {
 
 impl Rotating {
     fn open(config: Config, clock: Arc<dyn Clock>) -> std::io::Result<Rotating> {
-        if let Some(directory) = config.path.parent().filter(|d| !d.as_os_str().is_empty()) {
-            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        }
         let file = open(&config.path)?;
         let bytes = file.metadata()?.len();
         let mut rotating = Rotating { config, clock, file, bytes, compressing: None };
@@ -221,6 +221,10 @@ impl Rotating {
     }
 
     fn write(&mut self, bytes: &[u8]) -> std::io::Result<()> {
+        // The file was deleted.
+        if self.file.metadata()?.nlink() == 0 {
+            self.reopen()?;
+        }
         if self.bytes > 0 && self.bytes + bytes.len() as u64 > self.size_max() {
             self.rotate()?;
         }
@@ -242,10 +246,18 @@ impl Rotating {
         let (start, end) = self.name();
         let millis = now.as_millisecond().rem_euclid(1000);
         let name = format!("{start}-{}.{millis:03}{end}", now.strftime(TIME_IN_NAME));
-        std::fs::rename(&self.config.path, self.config.path.with_file_name(name))?;
+        match std::fs::rename(&self.config.path, self.config.path.with_file_name(name)) {
+            // Another program may have moved it.
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error),
+            _ => self.reopen()?,
+        }
+        self.prune();
+        Ok(())
+    }
+
+    fn reopen(&mut self) -> std::io::Result<()> {
         self.file = open(&self.config.path)?;
         self.bytes = self.file.metadata()?.len();
-        self.prune();
         Ok(())
     }
 
@@ -358,6 +370,18 @@ mod tests {
         let file = Rotating::open(config, clock).unwrap();
         assert_eq!(names(logs), ["audit-2026-01-05T03-04-05.678.log", "audit-notes.log", "audit.log"]);
         assert_eq!(file.bytes, half.len() as u64);
+    }
+
+    #[test]
+    fn a_deleted_audit_log_is_created_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("log/audit.log");
+        let config = Config { path: path.clone(), ..Config::default() };
+        let mut file =
+            Rotating::open(config, Arc::new(ManualClock::new(jiff::Timestamp::UNIX_EPOCH))).unwrap();
+        std::fs::remove_dir_all(directory.path().join("log")).unwrap();
+        file.write(b"event").unwrap();
+        assert_eq!(std::fs::read(path).unwrap(), b"event");
     }
 
     #[test]

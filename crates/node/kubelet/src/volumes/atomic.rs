@@ -14,6 +14,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown, symlink};
 use std::path::{Component, Path, PathBuf};
+use std::time::SystemTime;
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -70,6 +71,26 @@ pub(crate) fn write(dir: &Path, payload: &Payload, gid: Option<u32>, now: Timest
     fs::rename(&tmp, dir.join(DATA))?;
     let _visible = VISIBLE.lock();
     link(dir, Path::new("")).map(|()| true)
+}
+
+/// Whether nothing has been deleted from `dir` since [`write`], which creates `..data` after the payload.
+pub(super) fn is_intact(dir: &Path) -> bool {
+    fn is_older(directory: &Path, time: SystemTime) -> io::Result<bool> {
+        let mut is_so = directory.metadata()?.modified()? <= time;
+        for entry in fs::read_dir(directory)? {
+            let entry = entry?;
+            is_so &= !entry.file_type()?.is_dir() || is_older(&entry.path(), time)?;
+        }
+        Ok(is_so)
+    }
+    let data = dir.join(DATA);
+    let check = || -> io::Result<bool> {
+        for key in fs::read_dir(&data)? {
+            dir.join(key?.file_name()).symlink_metadata()?;
+        }
+        is_older(&data, data.symlink_metadata()?.modified()?)
+    };
+    check().unwrap_or(false)
 }
 
 /// The path without `.` components and redundant slashes.
@@ -259,6 +280,10 @@ fn same(root: &Path, payload: &BTreeMap<String, &File>) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use nix::fcntl::AT_FDCWD;
+    use nix::sys::stat::{UtimensatFlags, utimensat};
+    use nix::sys::time::TimeSpec;
+
     use super::*;
 
     fn payload(files: &[(&str, &str)]) -> Payload {
@@ -283,6 +308,29 @@ mod tests {
         assert_eq!(fs::metadata(dir.join("a")).unwrap().permissions().mode() & 0o777, 0o640);
         // One payload directory, `..data`, and the two names.
         assert_eq!(fs::read_dir(dir).unwrap().count(), 4);
+    }
+
+    #[test]
+    fn any_deletion_is_noticed_and_undone_by_the_next_write() {
+        for deleted in ["a", "d", "d/b", "..data", "..data/a", "..data/d", "..data/"] {
+            let tmp = tempfile::tempdir().unwrap();
+            let (dir, files) = (tmp.path(), payload(&[("a", "1"), ("d/b", "2")]));
+            write(dir, &files, None, Timestamp::UNIX_EPOCH).unwrap();
+            assert!(is_intact(dir));
+            // The deletion must not be in the same tick of the clock as the write.
+            let long_ago = TimeSpec::new(1, 0);
+            for path in ["..data/d", "..data/.", "..data"].map(|path| dir.join(path)) {
+                utimensat(AT_FDCWD, &path, &long_ago, &long_ago, UtimensatFlags::NoFollowSymlink).unwrap();
+            }
+            assert!(is_intact(dir));
+            let path = dir.join(deleted);
+            let path = if deleted.ends_with('/') { path.canonicalize().unwrap() } else { path };
+            fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).unwrap();
+            assert!(!is_intact(dir), "{deleted}");
+            write(dir, &files, None, Timestamp::UNIX_EPOCH).unwrap();
+            assert!(is_intact(dir), "{deleted}");
+            assert_eq!(["a", "d/b"].map(|file| fs::read_to_string(dir.join(file)).unwrap()), ["1", "2"]);
+        }
     }
 
     /// Needs root, as the kubelet does.

@@ -23,6 +23,7 @@ pub(crate) mod operations;
 pub(crate) mod ownership;
 mod payload;
 mod payload_hold;
+pub(crate) mod payload_watch;
 pub(crate) mod recursive_read_only;
 mod retry;
 pub(crate) mod stats;
