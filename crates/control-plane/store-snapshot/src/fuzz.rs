@@ -5,7 +5,7 @@
 use isopod_fuzzing::{Input, Target};
 
 use crate::keys::{ABOUT, PLAIN, SnapshotMetadata, SnapshotNotes};
-use crate::name::{Name, surplus};
+use crate::name::{Name, series};
 use crate::s3::xml;
 
 /// All fuzz targets of this crate.
@@ -29,16 +29,18 @@ fn notes(about: &[u8], keys: &[u8]) -> Option<()> {
     notes.keys(None).ok()?.map(drop)
 }
 
-/// Escaped text round-trips, and pruning deletes only listed files. Returns those.
+/// Escaped text round-trips. Returns the files that a prune to one snapshot deletes.
 fn listing(page: &str) -> Vec<String> {
     assert_eq!(xml::text(&format!("<a>{}</a>", xml::escape(page)), "a").as_deref(), Some(page));
     let objects = xml::elements(page, "Contents");
     let files: Vec<String> = objects.iter().filter_map(|object| xml::text(object, "Key")).collect();
     assert!(files.iter().map(String::len).sum::<usize>() <= page.len());
     assert!(files.iter().all(|file| Name::parse(file).is_none() || !file.contains('/')));
-    let deleted = surplus(files.iter().map(String::as_str), 1, |_| true);
-    assert!(deleted.iter().all(|file| files.contains(file)), "{deleted:?}");
-    deleted
+    series(&files, |file| file, |_| true)
+        .iter()
+        .flat_map(|files| &files[1..])
+        .map(|file| (*file).clone())
+        .collect()
 }
 
 fn seeds() -> Vec<Vec<u8>> {

@@ -75,23 +75,20 @@ impl fmt::Display for Name {
     }
 }
 
-/// The files to delete so that the newest `keep` of each label and node remain. Files with other names are never
-/// deleted.
-pub(crate) fn surplus<'a>(
-    files: impl IntoIterator<Item = &'a str>,
-    keep: usize,
+/// The snapshots of each label and node, the newest first. Files with other names are left out.
+pub(crate) fn series<T>(
+    files: &[T],
+    file_name: impl Fn(&T) -> &str,
     wanted: impl Fn(&Name) -> bool,
-) -> Vec<String> {
-    let mut groups: BTreeMap<(String, String), Vec<Name>> = BTreeMap::new();
-    for name in files.into_iter().filter_map(Name::parse).filter(|name| wanted(name)) {
-        groups.entry((name.label.clone(), name.node.clone())).or_default().push(name);
+) -> Vec<Vec<&T>> {
+    let mut named: Vec<(Name, &T)> =
+        files.iter().filter_map(|file| Some((Name::parse(file_name(file))?, file))).collect();
+    named.sort_by_key(|(name, _)| std::cmp::Reverse((name.time, name.revision)));
+    let mut series: BTreeMap<(String, String), Vec<&T>> = BTreeMap::new();
+    for (name, file) in named.into_iter().filter(|(name, _)| wanted(name)) {
+        series.entry((name.label, name.node)).or_default().push(file);
     }
-    let mut surplus = Vec::new();
-    for mut names in groups.into_values() {
-        names.sort_by_key(|name| std::cmp::Reverse((name.time, name.revision)));
-        surplus.extend(names.iter().skip(keep).map(Name::file));
-    }
-    surplus
+    series.into_values().collect()
 }
 
 #[cfg(test)]
@@ -131,22 +128,22 @@ mod tests {
     }
 
     #[test]
-    fn pruning_keeps_the_newest_snapshots_per_label_and_node() {
-        let mut files: Vec<String> = (0..4).map(|n| file("scheduled", "a", n, 10)).collect();
-        files.push(file("scheduled", "b", 0, 1));
-        files.push(file("manual", "a", 0, 1));
-        files.push("old.db".to_owned());
-        let names = || files.iter().map(String::as_str);
-        assert_eq!(surplus(names(), 3, |_| true), [file("scheduled", "a", 0, 10)]);
-        let mut all = surplus(names(), 0, |name| name.label == "scheduled");
-        all.sort();
-        assert_eq!(all.len(), 5);
-        assert!(surplus(names(), 4, |_| true).is_empty());
+    fn snapshots_form_a_series_per_label_and_node() {
+        let files = [
+            file("scheduled", "a", 0, 10),
+            file("scheduled", "b", 0, 1),
+            file("scheduled", "a", 1, 10),
+            file("manual", "a", 0, 1),
+            "old.db".to_owned(),
+        ];
+        let scheduled = series(&files, |file| file, |name| name.label == "scheduled");
+        assert_eq!(scheduled, [vec![&files[2], &files[0]], vec![&files[1]]]);
+        assert_eq!(series(&files, |file| file, |_| true).len(), 3);
     }
 
     #[test]
     fn another_spelling_of_a_name_does_not_prune_the_snapshot() {
         let files = ["a_b_20261125T035110Z_r1.db", "a_b_20261125T035110Z_r01.db"];
-        assert_eq!(surplus(files, 1, |_| true), [""; 0]);
+        assert_eq!(series(&files, |file| file, |_| true), [[&files[0]]]);
     }
 }

@@ -19,6 +19,7 @@ const PARTIAL_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 /// Where snapshots are stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[allow(clippy::large_enum_variant, reason = "a process has one or two")]
 pub enum SnapshotLocation {
     /// A directory of this machine.
     Directory(PathBuf),
@@ -96,6 +97,15 @@ impl SnapshotLocation {
         match self {
             SnapshotLocation::Directory(path) => path.clone(),
             SnapshotLocation::S3(_) => default_directory(data_dir),
+        }
+    }
+
+    /// A warning for a schedule that stores this location, if its credentials will expire.
+    #[must_use]
+    pub fn expiry_warning(&self) -> Option<&'static str> {
+        match self {
+            SnapshotLocation::Directory(_) => None,
+            SnapshotLocation::S3(location) => location.credentials.expiry_warning(),
         }
     }
 

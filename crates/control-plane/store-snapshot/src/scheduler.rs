@@ -5,6 +5,7 @@ use crate::error::{self, Error, refused};
 use crate::keys::Protection;
 use crate::name::Name;
 use crate::place::{SnapshotLocation, default_directory};
+use crate::prune::Pruner;
 use crate::schedule::{LABEL, Schedule, ScheduleStatus};
 use crate::take::{self, Source};
 use isopod_client::{Clock, SystemClock};
@@ -77,6 +78,7 @@ pub struct Scheduler {
     by_flags: bool,
     state: Mutex<State>,
     changed: Notify,
+    pruner: tokio::sync::Mutex<Pruner>,
 }
 
 fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
@@ -160,6 +162,7 @@ impl Scheduler {
             by_flags,
             state: Mutex::new(State { schedule, last, since: SystemClock.now(), default_since }),
             changed: Notify::new(),
+            pruner: Pruner::new(data_dir).into(),
         }
     }
 
@@ -290,9 +293,12 @@ impl Scheduler {
         info!(name = %taken.name, bytes = taken.bytes, place = %schedule.place, "snapshot taken");
         let node = &self.source.owner.node;
         let own = |name: &Name| name.label == LABEL && name.node == *node;
-        take::prune(&schedule.place, schedule.keep, own)
-            .await
-            .map_err(|error| Error::Old { name: taken.name.to_string(), source: Box::new(error) })?;
+        let pruned = self.pruner.lock().await.prune(&schedule.place, schedule.keep, own).await;
+        let pruned =
+            pruned.map_err(|error| Error::Old { name: taken.name.to_string(), source: Box::new(error) })?;
+        for file in pruned.damaged {
+            warn!(file, place = %schedule.place, "a snapshot is damaged, and an older one is kept in its place");
+        }
         Ok(taken.name.to_string())
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::error::{self, Error, refused};
 use crate::keys::{Owner, Protection};
-use crate::name::{Name, check_label, surplus};
+use crate::name::{Name, check_label};
 use crate::place::{PartialFile, SnapshotLocation};
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -101,7 +101,7 @@ impl Source {
 }
 
 /// Runs blocking work on the blocking thread pool.
-async fn blocking<T: Send + 'static>(
+pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     tokio::task::spawn_blocking(work).await.map_err(error::server("take a snapshot"))?
@@ -156,21 +156,4 @@ pub async fn finish(
     blocking(move || whole().map_err(error::content("verify the snapshot"))).await?;
     place.put(partial, &name.file()).await?;
     Ok(CompletedSnapshot { name, bytes, stale })
-}
-
-/// Deletes the snapshots beyond the retention count and returns their names.
-///
-/// # Errors
-/// The location cannot be listed, or a snapshot cannot be deleted.
-pub async fn prune(
-    place: &SnapshotLocation,
-    keep: usize,
-    wanted: impl Fn(&Name) -> bool,
-) -> Result<Vec<String>, Error> {
-    let found = place.list().await?;
-    let files = surplus(found.iter().map(|found| found.file.as_str()), keep, wanted);
-    for file in &files {
-        place.delete(file).await?;
-    }
-    Ok(files)
 }

@@ -49,7 +49,7 @@ impl BucketFlags {
         };
         let profile = credentials::profile(variable);
         let identity = match &self.s3_credentials_file {
-            Some(path) => credentials::from_file(path, profile.as_deref().unwrap_or(DEFAULT_PROFILE))?.into(),
+            Some(path) => credentials::from_file(path, profile.as_deref().unwrap_or(DEFAULT_PROFILE))?,
             None => credentials::find(variable, bucket.region())?.context(
                 "it needs credentials: --s3-credentials-file, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the \
                  environment",

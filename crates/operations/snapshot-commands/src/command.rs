@@ -10,8 +10,8 @@ use isopod_installation::directories::DATA_DIR;
 use isopod_installation::node::hostname;
 use isopod_installation::process::Process;
 use isopod_store_snapshot::{
-    ListedFile, Name, Protection, Report, Request, SUFFIX, Schedule, SnapshotFile, SnapshotLocation, ask,
-    check_label, default_directory, finish, prune, read_passphrase, restore,
+    ListedFile, Name, Protection, Pruner, Report, Request, SUFFIX, Schedule, SnapshotFile, SnapshotLocation,
+    ask, check_label, default_directory, finish, read_passphrase, restore,
 };
 use std::path::{Path, PathBuf};
 
@@ -137,7 +137,9 @@ pub fn run(args: SnapshotArgs) -> LocalBoxFuture<'static, Result<()>> {
             SnapshotCommand::Prune(flags) => {
                 let place = flags.place.place(&data_dir)?;
                 let wanted = |name: &Name| flags.name.as_ref().is_none_or(|label| *label == name.label);
-                for file in prune(&place, flags.keep, wanted).await? {
+                let pruned = Pruner::new(&data_dir).prune(&place, flags.keep, wanted).await?;
+                pruned.damaged.iter().for_each(|file| warn_of_damage(file));
+                for file in pruned.deleted {
                     println!("deleted {}", file.trim_end_matches(SUFFIX));
                 }
                 Ok(())
@@ -185,6 +187,13 @@ async fn list(flags: &List, data_dir: &Path) -> Result<()> {
     let mut rows = Vec::new();
     for place in &places {
         let found = place.list().await.with_context(|| place.to_string())?;
+        // A listing does not download a bucket's snapshots.
+        for file in found.iter().filter(|_| matches!(place, SnapshotLocation::Directory(_))) {
+            let is_ours = Name::parse(&file.file).is_some();
+            if is_ours && matches!(Pruner::new(data_dir).is_intact(place, file).await, Ok(false)) {
+                warn_of_damage(&file.file);
+            }
+        }
         rows.extend(found.into_iter().map(|found| Row::new(found, place)));
     }
     rows.sort_by(|a, b| (&a.time, &a.name).cmp(&(&b.time, &b.name)));
@@ -199,6 +208,10 @@ async fn list(flags: &List, data_dir: &Path) -> Result<()> {
         print!("{}", show(&report));
     }
     Ok(())
+}
+
+fn warn_of_damage(file: &str) {
+    eprintln!("warning: {} is damaged and cannot be restored", file.trim_end_matches(SUFFIX));
 }
 
 /// A row of `isopod snapshot list`.
@@ -349,6 +362,7 @@ async fn schedule(flags: &SetSchedule, data_dir: &Path) -> Result<()> {
         Some(every) => {
             let place = flags.place.place(data_dir)?;
             let protection = flags.protection.protection(&place)?;
+            place.expiry_warning().inspect(|warning| eprintln!("warning: {warning}"));
             let schedule = Schedule { every: every.clone(), keep: flags.keep, place, protection };
             schedule.check()?;
             ask::set(data_dir, Some(&schedule)).await?

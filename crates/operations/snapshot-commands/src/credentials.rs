@@ -6,10 +6,11 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use isopod_cli::flag_file;
+use isopod_store_snapshot::s3::profiles::{self, KeysFile, entry, has_profile, keys};
 use isopod_store_snapshot::s3::{Credentials, Identity, Role};
 use std::path::{Path, PathBuf};
 
-pub(crate) const DEFAULT_PROFILE: &str = "default";
+pub(crate) const DEFAULT_PROFILE: &str = profiles::DEFAULT;
 const FLAG: &str = "s3-credentials-file";
 /// The host of `AWS_CONTAINER_CREDENTIALS_RELATIVE_URI`, which only ECS sets.
 const ECS_AGENT: &str = "http://169.254.170.2";
@@ -51,7 +52,7 @@ pub(crate) fn find(variable: Variable<'_>, region: &str) -> Result<Option<Identi
         })));
     }
     if let Some(found) = shared_files(variable)? {
-        return Ok(Some(found.into()));
+        return Ok(Some(found));
     }
     let relative =
         variable("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI").map(|path| format!("{ECS_AGENT}{path}"));
@@ -72,7 +73,7 @@ pub(crate) fn aws_domain(region: &str) -> &'static str {
 }
 
 /// The keys of the selected profile in the credentials file, or else in the config file.
-fn shared_files(variable: Variable<'_>) -> Result<Option<Credentials>> {
+fn shared_files(variable: Variable<'_>) -> Result<Option<Identity>> {
     let selected = profile(variable);
     let name = selected.as_deref().unwrap_or(DEFAULT_PROFILE);
     let mut is_known = false;
@@ -85,7 +86,7 @@ fn shared_files(variable: Variable<'_>) -> Result<Option<Credentials>> {
         let text = flag_file::text(FLAG, &path)?;
         is_known |= has_profile(&text, name);
         if entry(&text, name, "aws_access_key_id").is_some() {
-            return keys(&text, name).map(Some).with_context(|| path.display().to_string());
+            return of_file(&path, &text, name).map(Some).with_context(|| path.display().to_string());
         }
         // Another source would be another identity than the one that is configured.
         let other = ["role_arn", "credential_process", "sso_session", "sso_start_url"];
@@ -99,51 +100,19 @@ fn shared_files(variable: Variable<'_>) -> Result<Option<Credentials>> {
 
 /// Reads a profile of a file that a flag names. A file without it gives its `default` one, which includes the entries
 /// before any profile.
-pub(crate) fn from_file(path: &Path, profile: &str) -> Result<Credentials> {
+pub(crate) fn from_file(path: &Path, profile: &str) -> Result<Identity> {
     let text = flag_file::text(FLAG, path)?;
-    keys(&text, if has_profile(&text, profile) { profile } else { DEFAULT_PROFILE })
+    of_file(path, &text, if has_profile(&text, profile) { profile } else { DEFAULT_PROFILE })
         .with_context(|| format!("--{FLAG}: {}", path.display()))
 }
 
-fn has_profile(text: &str, profile: &str) -> bool {
-    text.lines().any(|line| section(line) == Some(profile))
-}
-
-/// The profile that a line begins, as `[NAME]` or, in the form of AWS's config file, as `[profile NAME]`.
-fn section(line: &str) -> Option<&str> {
-    let name = line.trim().strip_prefix('[')?.split(']').next()?.trim();
-    Some(name.strip_prefix("profile ").unwrap_or(name).trim())
-}
-
-/// Reads an entry as the AWS SDK for Go does: names in any case, `=` or `:`, quotes, and comments after a space.
-fn entry(text: &str, profile: &str, wanted: &str) -> Option<String> {
-    let (mut applies, mut found) = (profile == DEFAULT_PROFILE, None);
-    for line in text.lines().map(str::trim) {
-        if let Some(name) = section(line) {
-            applies = name == profile;
-        } else if applies
-            && let Some((name, value)) = line.split_once(['=', ':'])
-            && name.trim().eq_ignore_ascii_case(wanted)
-        {
-            let comment = [" #", " ;", "\t#", "\t;"].into_iter().filter_map(|start| value.find(start)).min();
-            let value = value[..comment.unwrap_or(value.len())].trim();
-            let unquoted =
-                ['"', '\''].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
-            found = non_empty(unquoted.unwrap_or(value));
-        }
-    }
-    found
-}
-
-pub(crate) fn keys(text: &str, profile: &str) -> Result<Credentials> {
-    let required =
-        |name: &str| entry(text, profile, name).with_context(|| format!("no {name} in profile {profile:?}"));
-    let session =
-        entry(text, profile, "aws_session_token").or_else(|| entry(text, profile, "aws_security_token"));
-    Ok(Credentials {
-        access_key: required("aws_access_key_id")?,
-        secret_key: required("aws_secret_access_key")?.into(),
-        session_token: session.map(Into::into),
+/// The identity that follows a file with this text, unless the file can be read only once or only by this process.
+fn of_file(path: &Path, text: &str, profile: &str) -> Result<Identity> {
+    let (copy, path) = (keys(text, profile)?, std::path::absolute(path)?);
+    let is_own = ["/dev/fd", "/dev/stdin", "/proc"].iter().any(|own| path.starts_with(own));
+    Ok(match path.is_file() && !is_own {
+        true => Identity::File { source: KeysFile { path, profile: profile.to_owned() }, copy },
+        false => Identity::Keys(copy),
     })
 }
 
@@ -158,7 +127,7 @@ mod tests {
         };
         match find(&variable, "cn-north-1") {
             Ok(None) => "none".to_owned(),
-            Ok(Some(Identity::Keys(keys))) => keys.access_key,
+            Ok(Some(Identity::Keys(keys) | Identity::File { copy: keys, .. })) => keys.access_key,
             Ok(Some(Identity::Role(Role::WebIdentity { endpoint, .. } | Role::Instance { endpoint }))) => {
                 endpoint
             }

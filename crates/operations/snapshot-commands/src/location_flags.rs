@@ -155,7 +155,7 @@ impl LocationFlags {
     fn identity(&self, variable: Variable<'_>, region: &str) -> Result<Identity> {
         if let Some(path) = &self.s3_credentials_file {
             let profile = credentials::profile(variable);
-            return Ok(credentials::from_file(path, profile.as_deref().unwrap_or(DEFAULT_PROFILE))?.into());
+            return credentials::from_file(path, profile.as_deref().unwrap_or(DEFAULT_PROFILE));
         }
         if let (Some(access_key), Some(secret)) = (&self.s3_access_key, &self.s3_secret_key) {
             let secret_key = secret.clone().into();
@@ -196,13 +196,13 @@ impl ProtectionFlags {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::credentials::keys as credentials;
+    use isopod_store_snapshot::s3::profiles::keys as credentials;
 
     impl LocationFlags {
         fn credentials(&self, variable: impl Fn(&str) -> Option<String>) -> Result<Credentials> {
             let variable = |name: &str| variable(name).as_deref().and_then(crate::credentials::non_empty);
             match self.identity(&variable, "us-east-1")? {
-                Identity::Keys(keys) => Ok(keys),
+                Identity::Keys(keys) | Identity::File { copy: keys, .. } => Ok(keys),
                 Identity::Role(role) => bail!("{role:?}"),
             }
         }

@@ -137,7 +137,7 @@ impl SnapshotFlags {
             (None, true) => ("--etcd-s3", self.k3s.bucket()?, self.k3s.credentials(variable)?),
         };
         let identity = match (&self.snapshot_s3_credentials_file, keys) {
-            (Some(file), _) => credentials::from_file(file, DEFAULT_PROFILE)?.into(),
+            (Some(file), _) => credentials::from_file(file, DEFAULT_PROFILE)?,
             (None, Some(keys)) => keys.into(),
             (None, None) => credentials::find(variable, bucket.region())?.with_context(|| {
                 format!("{prefix}-bucket needs --snapshot-s3-credentials-file, or credentials in the AWS variables")

@@ -1,8 +1,8 @@
 //! S3 requests: list, put, get and delete.
 
 use super::request::{Call, Retries};
-use super::route::Route;
-use super::{Credentials, Error, Identity, Location, xml};
+use super::route::{Route, Target};
+use super::{Credentials, Error, Identity, Location, Lookup, xml};
 use crate::error::Error as Failure;
 use crate::place::ListedFile;
 use bytes::Bytes;
@@ -19,10 +19,10 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt, AsyncWriteExt};
 
 /// The part size of multipart uploads; smaller files take one request, and a failure repeats one part. S3 allows 10,000
 /// parts of at least 5 MiB.
-const PART_BYTES: usize = 8 << 20;
+pub(crate) const PART_BYTES: usize = if cfg!(test) { 4096 } else { 8 << 20 };
 /// Limit on an object that is read into memory. restic's packs have up to 128 MiB and a blob.
 const OBJECT_BYTES_MAX: usize = 512 << 20;
-/// Read timeout, which includes the time to upload a part.
+/// How long a request may make no progress.
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 /// How long the keys of a role are used. Its service hands out new ones at least five minutes before they expire.
 const TEMPORARY_AGE_MAX: Duration = Duration::from_secs(120);
@@ -34,6 +34,8 @@ pub struct Client {
     pub(super) route: Mutex<Route>,
     /// The keys of a role, and when they were fetched.
     temporary: Mutex<Option<(Instant, Credentials)>>,
+    /// The length of a second in the pauses between attempts.
+    pub(super) second: Duration,
 }
 
 impl Client {
@@ -50,13 +52,28 @@ impl Client {
         };
         let http = client::Client::new(settings(roots));
         let route = Mutex::new(Route::new(location)?);
-        Ok(Client { location: location.clone(), http, route, temporary: Mutex::default() })
+        Ok(Client {
+            location: location.clone(),
+            http,
+            route,
+            temporary: Mutex::default(),
+            second: if cfg!(test) { Duration::ZERO } else { Duration::from_secs(1) },
+        })
+    }
+
+    /// Scales the pauses between attempts, for tests that fail many requests.
+    #[must_use]
+    pub fn with_second(self, second: Duration) -> Self {
+        Self { second, ..self }
     }
 
     /// The keys that sign the next request.
     pub(super) async fn credentials(&self) -> Result<Credentials, Error> {
         let role = match &self.location.credentials {
             Identity::Keys(keys) => return Ok(keys.clone()),
+            Identity::File { source, copy } => {
+                return Ok(source.current().await.unwrap_or_else(|| copy.clone()));
+            }
             Identity::Role(role) => role,
         };
         let known = self.temporary.lock().clone();
@@ -72,31 +89,53 @@ impl Client {
 
     /// Lists the objects directly in the folder.
     pub(crate) async fn list(&self) -> Result<Vec<ListedFile>, Failure> {
-        self.pages("", false).await.map_err(failed("list the bucket"))
+        self.listing("", false).await.map_err(failed("list the bucket"))
     }
 
     /// Lists the objects at any depth below a subfolder, by their paths in it.
     pub async fn list_below(&self, folder: &str) -> Result<Vec<ListedFile>, Error> {
-        self.pages(&format!("{folder}/"), true).await
+        self.listing(&format!("{folder}/"), true).await
     }
 
-    async fn pages(&self, folder: &str, is_recursive: bool) -> Result<Vec<ListedFile>, Error> {
+    async fn listing(&self, folder: &str, is_recursive: bool) -> Result<Vec<ListedFile>, Error> {
         let prefix = self.location.key(folder);
+        match self.pages(Target::Bucket, &prefix, is_recursive).await {
+            // The endpoint's host name has a bucket, in which the name of the bucket is a folder.
+            Err(Error::Answered { code, .. }) if code == "NoSuchKey" && self.has_bucket_in_host() => {
+                self.pages(Target::Endpoint, &format!("{}/{prefix}", self.location.bucket), is_recursive)
+                    .await
+            }
+            listed => listed,
+        }
+    }
+
+    fn has_bucket_in_host(&self) -> bool {
+        let host = self.location.endpoint.split_once("://").map_or("", |(_, host)| host);
+        self.location.lookup == Lookup::Path
+            && host.strip_prefix(&self.location.bucket).is_some_and(|rest| rest.starts_with('.'))
+    }
+
+    async fn pages(
+        &self,
+        target: Target<'_>,
+        prefix: &str,
+        is_recursive: bool,
+    ) -> Result<Vec<ListedFile>, Error> {
         let mut found = Vec::new();
         // The parameter that names the next page.
         let mut next: Option<(&str, String)> = None;
         loop {
-            let mut query = vec![("list-type", "2"), ("prefix", prefix.as_str())];
+            let mut query = vec![("list-type", "2"), ("prefix", prefix)];
             query.extend((!is_recursive).then_some(("delimiter", "/")));
             query.extend(next.as_ref().map(|(name, value)| (*name, value.as_str())));
-            let (_, page) = self.exchange(&Call::new(Method::GET, "", &query)).await?;
+            let (_, page) = self.exchange(&Call::listing(target, &query)).await?;
             let is_encoded = xml::value(&page, "EncodingType").is_some_and(|encoding| encoding == "url");
             let mut last_key = None;
             for object in xml::elements(&page, "Contents") {
                 let value = |name| xml::value(object, name).unwrap_or_default();
                 let key = xml::key(is_encoded, object, "Key").unwrap_or_default();
                 if let Some(file) = key
-                    .strip_prefix(&prefix)
+                    .strip_prefix(prefix)
                     .filter(|file| !file.is_empty() && (is_recursive || !file.contains('/')))
                 {
                     let time = value("LastModified").parse().unwrap_or_default();
@@ -210,12 +249,12 @@ impl Client {
     }
 
     async fn fetch(&self, key: &str, to: &mut tokio::fs::File) -> Result<(), Error> {
-        let (mut retries, mut length) = (Retries::default(), 0);
+        let (mut retries, mut length) = (Retries::new(self), 0);
         loop {
             let before = length;
             let Err(error) = self.receive(key, to, &mut length).await else { return Ok(()) };
             if length > before {
-                retries = Retries::default();
+                retries = Retries::new(self);
             }
             retries.wait(error).await?;
         }
@@ -238,7 +277,7 @@ impl Client {
 
     /// Reads an object that fits in memory, or as much of a range as it has. `None` if it is missing.
     pub async fn read(&self, file: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>, Error> {
-        let (key, mut retries) = (self.location.key(file), Retries::default());
+        let (key, mut retries) = (self.location.key(file), Retries::new(self));
         let (from, until) = range.map_or((0, None), |range| (range.start, Some(range.end)));
         loop {
             let attempt = async {
@@ -252,11 +291,7 @@ impl Client {
             };
             match attempt.await {
                 Ok(bytes) => return Ok(Some(bytes)),
-                Err(Error::Answered { status: StatusCode::NOT_FOUND, code, .. })
-                    if code != "NoSuchBucket" =>
-                {
-                    return Ok(None);
-                }
+                Err(error) if self.is_missing(&key, &error).await => return Ok(None),
                 Err(Error::Answered { status: StatusCode::RANGE_NOT_SATISFIABLE, .. }) => {
                     return Ok(Some(Bytes::new()));
                 }
@@ -265,9 +300,33 @@ impl Client {
         }
     }
 
+    /// Whether the error of a read says that the object does not exist. A 404 without S3's code may be a proxy's.
+    async fn is_missing(&self, key: &str, error: &Error) -> bool {
+        let Error::Answered { status: StatusCode::NOT_FOUND, code, .. } = error else { return false };
+        if !code.is_empty() {
+            return code != "NoSuchBucket";
+        }
+        // The object is the first with its key as the prefix.
+        let query = [("list-type", "2"), ("max-keys", "1"), ("prefix", key)];
+        let listed = self.attempt(&Call::listing(Target::Bucket, &query)).await;
+        listed.is_ok_and(|(_, page)| {
+            let is_encoded = xml::value(&page, "EncodingType").is_some_and(|encoding| encoding == "url");
+            xml::key(is_encoded, &page, "Key").is_none_or(|first| first != key)
+        })
+    }
+
     /// Stores an object in one request.
     pub async fn write(&self, file: &str, body: Bytes) -> Result<(), Error> {
         self.exchange(&Call { body, ..Call::new(Method::PUT, &self.location.key(file), &[]) }).await.map(drop)
+    }
+
+    /// Has the server copy an object. Returns false if the server cannot do that.
+    pub async fn copy(&self, from: &str, to: &str) -> Result<bool, Error> {
+        let [from, to] = [from, to].map(|file| self.location.key(file));
+        match self.exchange(&Call { source: Some(&from), ..Call::new(Method::PUT, &to, &[]) }).await {
+            Err(Error::Answered { status: StatusCode::NOT_IMPLEMENTED, .. }) => Ok(false),
+            answer => Ok(answer?.1.contains("CopyObjectResult")),
+        }
     }
 
     pub(crate) async fn delete(&self, file: &str) -> Result<(), Failure> {

@@ -26,6 +26,9 @@ pub enum Error {
         /// The code and message, or else the status.
         text: String,
     },
+    /// A response with this status that is not a whole S3 document, such as a proxy's page.
+    #[error("the server answered {0} without an S3 listing")]
+    NotS3(StatusCode),
     /// A malformed response.
     #[error("{0}")]
     InvalidResponse(&'static str),
@@ -71,9 +74,12 @@ impl Error {
     pub fn is_transient(&self) -> bool {
         match self {
             Error::Answered { status, code, .. } => {
-                matches!(status.as_u16(), 408 | 429 | 500 | 502..)
+                // A proxy answers 404 while it has no route.
+                matches!((status.as_u16(), code.as_str()), (408 | 429 | 500 | 502.., _) | (404, ""))
                     || TRANSIENT_CODES.split_whitespace().any(|known| known == code)
             }
+            Error::NotS3(_) => true,
+            Error::Credentials { source, .. } => source.is_transient(),
             Error::Http(error) => error.kind != ErrorKind::Invalid,
             _ => false,
         }

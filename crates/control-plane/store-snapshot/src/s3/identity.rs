@@ -12,6 +12,7 @@ use isopod_http_connection::client::{Client, Proxies, Request, Settings, Url};
 use serde::{Deserialize, Serialize};
 
 use super::error::explain;
+use super::profiles::KeysFile;
 use super::{Error, sign, xml};
 use crate::secret::Secret;
 
@@ -74,8 +75,33 @@ pub enum Role {
 pub enum Identity {
     /// Fixed keys.
     Keys(Credentials),
+    /// Those that a file has at the time of the request.
+    File {
+        /// The file.
+        source: KeysFile,
+        /// What it had at first, for a server that lacks it.
+        copy: Credentials,
+    },
     /// Temporary ones.
     Role(Role),
+}
+
+impl Identity {
+    /// A warning for a schedule that stores these credentials, if they will expire.
+    #[must_use]
+    pub fn expiry_warning(&self) -> Option<&'static str> {
+        match self {
+            Self::Keys(Credentials { session_token: Some(_), .. }) => Some(
+                "the S3 credentials have a session token, so the schedule fails once that token expires: use \
+                 long-term keys, a role, or a credentials file that you renew",
+            ),
+            Self::File { copy: Credentials { session_token: Some(_), .. }, .. } => Some(
+                "the S3 credentials have a session token, so the schedule fails unless you renew their file \
+                 before that token expires",
+            ),
+            _ => None,
+        }
+    }
 }
 
 impl From<Credentials> for Identity {
@@ -91,25 +117,32 @@ struct StoredIdentity {
     keys: Credentials,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     role: Option<Role>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    file: Option<KeysFile>,
 }
 
 impl From<StoredIdentity> for Identity {
     fn from(stored: StoredIdentity) -> Self {
-        stored.role.map_or(Self::Keys(stored.keys), Self::Role)
+        match stored {
+            StoredIdentity { role: Some(role), .. } => Self::Role(role),
+            StoredIdentity { file: Some(source), keys, .. } => Self::File { source, copy: keys },
+            StoredIdentity { keys, .. } => Self::Keys(keys),
+        }
     }
 }
 
 impl From<Identity> for StoredIdentity {
     fn from(identity: Identity) -> Self {
         match identity {
-            Identity::Keys(keys) => Self { keys, role: None },
+            Identity::Keys(keys) => Self { keys, role: None, file: None },
+            Identity::File { source, copy } => Self { keys: copy, role: None, file: Some(source) },
             Identity::Role(role) => {
                 let keys = Credentials {
                     access_key: String::new(),
                     secret_key: String::new().into(),
                     session_token: None,
                 };
-                Self { keys, role: Some(role) }
+                Self { keys, role: Some(role), file: None }
             }
         }
     }
@@ -244,6 +277,14 @@ mod tests {
         let stored = serde_json::to_string(&role).unwrap();
         assert_eq!(serde_json::from_str::<Identity>(&stored).unwrap(), role);
         assert_eq!(serde_json::from_str::<Credentials>(&stored).unwrap().access_key, "");
+        let copy: Credentials = serde_json::from_str(released).unwrap();
+        let file = Identity::File {
+            source: KeysFile { path: "/k".into(), profile: "p".into() },
+            copy: copy.clone(),
+        };
+        let stored = serde_json::to_string(&file).unwrap();
+        assert_eq!(serde_json::from_str::<Identity>(&stored).unwrap(), file);
+        assert_eq!(serde_json::from_str::<Credentials>(&stored).unwrap(), copy);
     }
 
     #[test]

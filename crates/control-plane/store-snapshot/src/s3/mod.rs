@@ -10,6 +10,7 @@
 mod client;
 mod error;
 mod identity;
+pub mod profiles;
 mod request;
 mod route;
 mod sign;
@@ -20,6 +21,8 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 
 pub use client::Client;
+#[cfg(test)]
+pub(crate) use client::PART_BYTES;
 pub use error::Error;
 pub use identity::{Credentials, Identity, Role};
 

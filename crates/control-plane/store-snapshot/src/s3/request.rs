@@ -10,7 +10,7 @@ use isopod_client::{Clock, SystemClock};
 use isopod_http_connection::client::{Request, Response, Url, decoded};
 
 use super::error::explain;
-use super::route::{Route, redirect};
+use super::route::{Route, Target, redirect};
 use super::{Client, Error, sign, xml};
 
 /// Maximum size of a response other than an object; a listing of 1,000 objects is about 0.5 MB.
@@ -25,34 +25,53 @@ const HOPS_MAX: usize = 10;
 /// A request before signing.
 pub(super) struct Call<'a> {
     pub(super) method: Method,
-    /// Key of the object; empty for the bucket.
-    pub(super) key: &'a str,
+    pub(super) target: Target<'a>,
     pub(super) query: &'a [(&'a str, &'a str)],
     pub(super) body: Bytes,
     /// The first byte that is wanted of an object.
     pub(super) from: u64,
     /// The first byte after those.
     pub(super) until: Option<u64>,
+    /// The key of the object that a PUT copies.
+    pub(super) source: Option<&'a str>,
 }
 
 impl<'a> Call<'a> {
     pub(super) fn new(method: Method, key: &'a str, query: &'a [(&'a str, &'a str)]) -> Self {
-        Self { method, key, query, body: Bytes::new(), from: 0, until: None }
+        Self {
+            method,
+            target: Target::Object(key),
+            query,
+            body: Bytes::new(),
+            from: 0,
+            until: None,
+            source: None,
+        }
+    }
+
+    pub(super) fn listing(target: Target<'a>, query: &'a [(&'a str, &'a str)]) -> Self {
+        Self { target, ..Self::new(Method::GET, "", query) }
     }
 }
 
 /// Counts the failed attempts of a request.
-#[derive(Default)]
-pub(super) struct Retries(u32);
+pub(super) struct Retries {
+    failures: u32,
+    second: Duration,
+}
 
 impl Retries {
+    pub(super) fn new(client: &Client) -> Self {
+        Self { failures: 0, second: client.second }
+    }
+
     /// Waits until the next attempt, or returns the error if there is none.
     pub(super) async fn wait(&mut self, error: Error) -> Result<(), Error> {
-        self.0 += 1;
-        if !error.is_transient() || self.0 >= TRIES {
+        self.failures += 1;
+        if !error.is_transient() || self.failures >= TRIES {
             return Err(error);
         }
-        tokio::time::sleep(BACKOFF.delay(self.0 - 1)).await;
+        tokio::time::sleep(self.second.mul_f64(BACKOFF.delay(self.failures - 1).as_secs_f64())).await;
         Ok(())
     }
 }
@@ -60,20 +79,30 @@ impl Retries {
 impl Client {
     /// Sends a request, retrying transient failures, and returns the headers and text of a successful response.
     pub(super) async fn exchange(&self, call: &Call<'_>) -> Result<(HeaderMap, String), Error> {
-        let mut retries = Retries::default();
+        let mut retries = Retries::new(self);
         loop {
-            let outcome = async {
-                let mut answer = self.send(call).await?;
-                let text = read(&mut answer).await?;
-                // A failure may come with status 200.
-                let error = xml::elements(&text, "Error").first().map(|error| explain(answer.status, error));
-                error.map_or_else(|| Ok((answer.headers.clone(), text)), Err)
-            };
-            match outcome.await {
+            match self.attempt(call).await {
                 Ok(answer) => return Ok(answer),
                 Err(error) => retries.wait(error).await?,
             }
         }
+    }
+
+    /// One attempt of an [`exchange`](Self::exchange).
+    pub(super) async fn attempt(&self, call: &Call<'_>) -> Result<(HeaderMap, String), Error> {
+        let mut answer = self.send(call).await?;
+        let text = read(&mut answer).await?;
+        // A failure may come with status 200.
+        if let Some(error) = xml::elements(&text, "Error").first() {
+            return Err(explain(answer.status, error));
+        }
+        // Neither a proxy's page nor the beginning of a listing is an empty listing.
+        let has = |name| !xml::elements(&text, name).is_empty();
+        let is_listing = has("ListBucketResult") || !text.contains("ListBucketResult") && has("Contents");
+        if !matches!(call.target, Target::Object(_)) && !is_listing {
+            return Err(Error::NotS3(answer.status));
+        }
+        Ok((answer.headers, text))
     }
 
     /// Makes one attempt. An error status is returned as an error.
@@ -81,7 +110,7 @@ impl Client {
         let mut redirected: Option<(Url, bool)> = None;
         for _ in 0..HOPS_MAX {
             let route = self.route.lock().clone();
-            let mut own = route.url(&self.location, call.key)?;
+            let mut own = route.url(&self.location, call.target)?;
             let query: Vec<_> =
                 call.query.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
             own.set_query(Some(sign::query(&query).as_str()).filter(|query| !query.is_empty()));
@@ -109,7 +138,12 @@ impl Client {
         let name = url.host_str().unwrap_or_default();
         let host = url.port().map_or_else(|| name.to_owned(), |port| format!("{name}:{port}"));
         let mut headers = vec![("host".to_owned(), host)];
-        if call.method == Method::PUT {
+        if let Some(key) = call.source {
+            headers.push((
+                "x-amz-copy-source".into(),
+                sign::encode_path(&format!("/{}/{key}", self.location.bucket)),
+            ));
+        } else if call.method == Method::PUT {
             headers.push(("content-md5".into(), sign::content_md5(&call.body)));
         }
         if !call.body.is_empty() {

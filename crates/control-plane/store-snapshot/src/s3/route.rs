@@ -15,6 +15,17 @@ use super::{Error, Location, Lookup, xml};
 const SKEW_MAX: SignedDuration = SignedDuration::from_mins(4);
 const AWS_DOMAINS: [&str; 2] = [".amazonaws.com", ".amazonaws.com.cn"];
 
+/// What a request is for.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Target<'a> {
+    /// The object with this key.
+    Object(&'a str),
+    /// A listing of the bucket.
+    Bucket,
+    /// A listing of the bucket that the endpoint's host name has.
+    Endpoint,
+}
+
 /// What is known about the way to a bucket.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Route {
@@ -31,8 +42,13 @@ impl Route {
         Ok(Self { endpoint, region: location.region.clone(), skew: SignedDuration::ZERO })
     }
 
-    /// The URL of an object, or of the bucket for an empty key. An IP address has no virtual hosts.
-    pub(super) fn url(&self, location: &Location, key: &str) -> Result<Url, Error> {
+    /// The URL of a request. An IP address has no virtual hosts.
+    pub(super) fn url(&self, location: &Location, target: Target<'_>) -> Result<Url, Error> {
+        let key = match target {
+            Target::Object(key) => key,
+            Target::Bucket => "",
+            Target::Endpoint => return Ok(self.endpoint.clone()),
+        };
         let (mut url, prefix) = (self.endpoint.clone(), self.endpoint.path().trim_end_matches('/'));
         match self.endpoint.domain().filter(|_| location.lookup == Lookup::Dns) {
             Some(domain) => {
@@ -121,7 +137,10 @@ mod tests {
             ("http://[::1]:9000", Lookup::Dns, "http://[::1]:9000/bucket/a%2Bb%20c"),
         ] {
             let location = Location { lookup, ..location(endpoint, "bucket", "") };
-            assert_eq!(Route::new(&location).unwrap().url(&location, "a+b c").unwrap().as_str(), expected);
+            assert_eq!(
+                Route::new(&location).unwrap().url(&location, Target::Object("a+b c")).unwrap().as_str(),
+                expected
+            );
         }
     }
 

@@ -11,8 +11,8 @@ use isopod_kv::{PutRequest, RangeRequest};
 use isopod_pki::shared::Settings;
 use isopod_store_snapshot::s3::{Credentials, Location, Lookup};
 use isopod_store_snapshot::{
-    CompletedSnapshot, Error, Owner, Protection, Request, Schedule, Scheduler, Secret, SnapshotFile,
-    SnapshotLocation, Source, ask, finish, prune, restore, socket,
+    CompletedSnapshot, Error, Owner, Protection, Pruner, Request, Schedule, Scheduler, Secret, SnapshotFile,
+    SnapshotLocation, Source, ask, finish, restore, socket,
 };
 use isopod_testkit::bucket::{self, Bucket};
 use std::net::{SocketAddr, TcpListener};
@@ -155,7 +155,8 @@ async fn a_bucket_with_object_lock_accepts_single_and_multipart_uploads() {
     isopod_etcd::snapshot::verify(&path).unwrap();
     drop(fetched);
     assert!(!path.exists(), "what was fetched goes");
-    let deleted = prune(&place, 0, |name| name.label == "small").await.unwrap();
+    let deleted =
+        Pruner::new(server.data_dir()).prune(&place, 0, |name| name.label == "small").await.unwrap().deleted;
     assert_eq!(deleted, [small.name.file()]);
     assert_eq!(files(&place).await, [large.name.file()]);
 

@@ -1,10 +1,15 @@
 //! A minimal in-memory S3 bucket for tests. It verifies the signature of every request from the bytes received, with an
 //! independent implementation.
 
+mod faults;
+
+pub use faults::Objects;
+
 use crate::Host;
 use anyhow::{Context, Result, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use faults::{Fault, Script};
 use md5::Md5;
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
@@ -20,6 +25,8 @@ pub const ACCESS_KEY: &str = "AKIATEST";
 pub const SECRET_KEY: &str = "secret/of+the=test";
 /// The bucket's region.
 pub const REGION: &str = "test-1";
+/// Where it gives its keys to any web identity, as STS does.
+pub const STS_PATH: &str = "/sts";
 /// Objects of a page of the listing: few, so that there are several pages.
 const PAGE: usize = 2;
 
@@ -27,7 +34,7 @@ const PAGE: usize = 2;
 #[derive(Default)]
 pub struct State {
     /// Content by key.
-    pub objects: BTreeMap<String, Vec<u8>>,
+    pub objects: Objects,
     uploads: BTreeMap<String, BTreeMap<u32, Vec<u8>>>,
     /// Parts that were received.
     pub parts: usize,
@@ -37,6 +44,11 @@ pub struct State {
     pub closed: bool,
     /// Whether Object Lock is enabled, which requires a checksum on uploads.
     pub locked: bool,
+    /// The objects of a page of the listing, if not two.
+    pub page: Option<usize>,
+    /// The objects whose path has this text are changed on their way to the client.
+    pub garbled: Option<String>,
+    script: Option<Script>,
 }
 
 /// The bucket. It ends with the process.
@@ -97,24 +109,49 @@ impl Bucket {
         let mut to = stream.try_clone()?;
         let mut from = BufReader::new(stream);
         while let Some(request) = read(&mut from)? {
-            let (status, headers, body) = self.answer(&request);
-            // A HEAD is answered with the length alone, which `headers` has then.
-            let length = if request.method == "HEAD" {
-                String::new()
-            } else {
-                format!("content-length: {}\r\n", body.len())
+            let name = match parameters(&request).get("prefix") {
+                Some(prefix) => format!("LIST {prefix}"),
+                None => format!("{} {}?{}", request.method, request.path, request.query),
             };
-            write!(to, "HTTP/1.1 {status} -\r\n{length}{headers}\r\n")?;
-            to.write_all(&body)?;
+            let fault = self.state().script.as_mut().and_then(|script| script.fault(name));
+            let page = |status| (status, String::new(), b"<html><h1>nginx</h1></html>".to_vec());
+            let (status, headers, mut body) = match fault {
+                Some(Fault::Cut) => break,
+                Some(Fault::Forbidden) => failure(403, "AccessDenied", "no"),
+                Some(Fault::NoSuchKey) => failure(404, "NoSuchKey", "no"),
+                Some(Fault::NoRoute) => page(404),
+                Some(Fault::WelcomePage) => page(200),
+                Some(Fault::Busy) => failure(503, "SlowDown", "later"),
+                _ => self.answer(&request, fault == Some(Fault::StaleListing)),
+            };
+            if request.method == "GET"
+                && self.state().garbled.as_ref().is_some_and(|text| request.path.contains(text))
+            {
+                body.iter_mut().for_each(|byte| *byte ^= 1);
+            }
+            let has_length = headers.contains("content-length");
+            let length =
+                if has_length { String::new() } else { format!("content-length: {}\r\n", body.len()) };
+            if request.method == "HEAD" {
+                body.clear();
+            }
+            let response =
+                [format!("HTTP/1.1 {status} -\r\n{length}{headers}\r\n").as_bytes(), &body].concat();
+            if fault == Some(Fault::LostResponse) {
+                return Ok(to.write_all(&response[..response.len() - body.len() / 2 - 4])?);
+            }
+            to.write_all(&response)?;
         }
         Ok(())
     }
 
-    fn answer(&self, request: &Request) -> (u16, String, Vec<u8>) {
-        let failure = |status, code: &str, message: &str| {
-            let text = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
-            (status, String::new(), text.into_bytes())
-        };
+    fn answer(&self, request: &Request, is_stale: bool) -> (u16, String, Vec<u8>) {
+        if request.path == STS_PATH {
+            let keys = format!(
+                "<AccessKeyId>{ACCESS_KEY}</AccessKeyId><SecretAccessKey>{SECRET_KEY}</SecretAccessKey>"
+            );
+            return (200, String::new(), keys.into_bytes());
+        }
         if let Err(error) = check(request) {
             return failure(403, "SignatureDoesNotMatch", &format!("{error:#}"));
         }
@@ -134,18 +171,17 @@ impl Bucket {
                 Some(true) => {}
             }
         }
-        let query: BTreeMap<String, String> = request
-            .query
-            .split('&')
-            .filter_map(|pair| pair.split_once('='))
-            .map(|(name, value)| (decode(name), decode(value)))
-            .collect();
+        let query = parameters(request);
         let Some(key) = decode(&request.path).strip_prefix(&format!("/{BUCKET}/")).map(str::to_owned) else {
             return failure(404, "NoSuchBucket", "no");
         };
         let upload = query.get("uploadId").cloned().unwrap_or_default();
         match (request.method.as_str(), query.contains_key("uploadId")) {
-            ("GET", _) if key.is_empty() => (200, String::new(), list(&state, &query).into_bytes()),
+            ("GET", _) if key.is_empty() => {
+                let earlier = state.script.as_ref().filter(|_| is_stale).map(|script| &script.earlier);
+                let listing = list(earlier.unwrap_or(&state.objects), state.page.unwrap_or(PAGE), &query);
+                (200, String::new(), listing.into_bytes())
+            }
             ("GET", _) => match state.objects.get(&key) {
                 Some(object) => match request.headers.get("range").and_then(|range| bounds(range)) {
                     Some((first, last)) => {
@@ -167,6 +203,14 @@ impl Bucket {
                 parts.insert(number, request.body.clone());
                 state.parts += 1;
                 (200, format!("ETag: \"tag<{number}>\"\r\n"), Vec::new())
+            }
+            ("PUT", false) if request.headers.contains_key("x-amz-copy-source") => {
+                let source = request.headers["x-amz-copy-source"].replace("%20", " ");
+                let found =
+                    source.strip_prefix(&format!("/{BUCKET}/")).and_then(|from| state.objects.get(from));
+                let Some(content) = found.cloned() else { return failure(404, "NoSuchKey", "no") };
+                state.objects.insert(key, content);
+                (200, String::new(), b"<CopyObjectResult></CopyObjectResult>".to_vec())
             }
             ("PUT", false) => {
                 state.objects.insert(key, request.body.clone());
@@ -206,20 +250,30 @@ impl Bucket {
     }
 }
 
+fn failure(status: u16, code: &str, message: &str) -> (u16, String, Vec<u8>) {
+    let text = format!("<Error><Code>{code}</Code><Message>{message}</Message></Error>");
+    (status, String::new(), text.into_bytes())
+}
+
+fn parameters(request: &Request) -> BTreeMap<String, String> {
+    let pairs = request.query.split('&').filter_map(|pair| pair.split_once('='));
+    pairs.map(|(name, value)| (decode(name), decode(value))).collect()
+}
+
 /// The first and the last byte of a range that has both.
 fn bounds(range: &str) -> Option<(usize, usize)> {
     let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;
     first.parse().ok().zip(last.parse().ok())
 }
 
-fn list(state: &State, query: &BTreeMap<String, String>) -> String {
+fn list(objects: &Objects, page: usize, query: &BTreeMap<String, String>) -> String {
     let prefix = query.get("prefix").cloned().unwrap_or_default();
     let after = query.get("continuation-token").map(|token| token.trim_start_matches("after&").to_owned());
-    let mut found = state.objects.iter().filter(|(key, _)| key.starts_with(&prefix)).filter(|(key, _)| {
+    let mut found = objects.iter().filter(|(key, _)| key.starts_with(&prefix)).filter(|(key, _)| {
         !(query.contains_key("delimiter") && key[prefix.len()..].contains('/'))
             && after.as_ref().is_none_or(|after| *key > after)
     });
-    let page: Vec<_> = found.by_ref().take(PAGE).collect();
+    let page: Vec<_> = found.by_ref().take(page).collect();
     let more = found.next().is_some();
     let contents: String = page
         .iter()
