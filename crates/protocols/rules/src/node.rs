@@ -6,6 +6,8 @@ use isopod_api::well_known::FAKE_NODE;
 
 /// The reason of the `Ready` condition while the node's disk is faulty.
 pub const DISK_FAULT_REASON: &str = "DiskFault";
+/// What the message of that condition says if the disk answers, but is read-only or fails.
+pub const REJECTS_WRITES: &str = "rejects writes";
 
 /// The only labels in Kubernetes' own domains that a kubelet may set on its node.
 const KUBELET_LABELS: &[&str] = &[
@@ -56,6 +58,12 @@ pub fn reports_ready(status: &NodeStatus) -> bool {
 /// Whether the Ready condition is true.
 pub fn is_ready(node: &Node) -> bool {
     reports_ready(node.status())
+}
+
+/// Whether the kubelet runs, and reports that one of its disks rejects writes. Its volumes may still be read.
+pub fn rejects_writes(node: &Node) -> bool {
+    condition(node, "Ready")
+        .is_some_and(|ready| ready.reason() == DISK_FAULT_REASON && ready.message().contains(REJECTS_WRITES))
 }
 
 /// Whether the kubelet's heartbeats have stopped. `Ready=False` is reported by a process that is alive.

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use isopod_rules::node::REJECTS_WRITES;
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 use tokio::sync::Notify;
@@ -51,7 +52,7 @@ impl DiskFault {
         let directory = self.directory.display();
         match self.cause {
             Cause::Stalled | Cause::StalledForMinutes => format!("the disk of {directory} does not answer"),
-            Cause::Failed(errno) => format!("the disk of {directory} rejects writes: {}", errno.desc()),
+            Cause::Failed(errno) => format!("the disk of {directory} {REJECTS_WRITES}: {}", errno.desc()),
         }
     }
 }

@@ -57,7 +57,11 @@ async fn capture_open(
     links: HardLinks,
 ) -> io::Result<(Vec<Capture>, ReadReport)> {
     let seconds = |count: u64| Duration::from_secs(count.min(LIMIT_SECONDS_MAX));
-    if let Writers::Ending { seconds_max } = writers {
+    // No pod can write, and a freeze would need a copy on that disk.
+    let is_read_only = paths.iter().all(|path| is_on_read_only_filesystem(path));
+    if let Writers::Ending { seconds_max } = writers
+        && !is_read_only
+    {
         await_unmounts(cx, paths, seconds(seconds_max)).await?;
     }
     let now = cx.clock.now();
@@ -66,6 +70,7 @@ async fn capture_open(
     let open = move |(path, known): Requested| Ok((Tree::open(&path, links, now)?, known));
     let trees: Vec<(Tree, KnownFiles)> = blocking(move || volumes.into_iter().map(open).collect()).await?;
     let list = match writers {
+        _ if is_read_only => Capture::idle,
         Writers::Frozen { seconds_max, runs_hooks } => {
             return frozen(cx, paths, trees, seconds(seconds_max), runs_hooks).await;
         }
@@ -79,6 +84,13 @@ async fn capture_open(
     };
     let has_hooks = users(cx, paths)?.iter().any(has_hook);
     Ok((captures, ReadReport { has_hooks, ..ReadReport::default() }))
+}
+
+/// Whether the filesystem itself is read-only, and so each of its mounts. ext4 has a mode of its own for after an error.
+fn is_on_read_only_filesystem(path: &Path) -> bool {
+    let (Ok(path), Ok(table)) = (path.canonicalize(), isopod_host::mounts::read()) else { return false };
+    isopod_host::mounts::containing(&table, &path)
+        .is_some_and(|mount| mount.has_option("ro") || mount.has_option("emergency_ro"))
 }
 
 async fn await_unmounts(cx: &Context, paths: &[PathBuf], limit: Duration) -> io::Result<()> {

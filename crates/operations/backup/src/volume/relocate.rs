@@ -15,6 +15,7 @@ use isopod_installation::process::pause;
 use isopod_local_volume::Move;
 use isopod_local_volume::messages::{ReplaceOptions, StateOptions};
 use isopod_local_volume::moves::Phase;
+use isopod_rules::node::rejects_writes;
 use isopod_rules::pod::phase;
 use kube::api::PostParams;
 
@@ -236,6 +237,8 @@ fn relocate(cluster: &Cluster, group: &[&Volume], label: &str, flags: &Flags) ->
         != Phase::Done
     {
         eprintln!("warning: the copy on {from} is still to be removed");
+    } else if cluster.nodes()?.iter().any(|node| node.name() == from && rejects_writes(node)) {
+        eprintln!("warning: the old copy may remain on {from}, whose disk rejects writes");
     }
     Ok(())
 }

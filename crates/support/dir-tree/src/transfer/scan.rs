@@ -55,7 +55,8 @@ impl Tree {
     /// files count as changed.
     pub fn open(root: &Path, hard_links: HardLinks, now: Time) -> io::Result<Self> {
         let root = open_directory(root)?;
-        syncfs(&root)?;
+        // After an error, ext4 refuses even this.
+        syncfs(&root).or_else(|errno| if errno == Errno::ROFS { Ok(()) } else { Err(errno) })?;
         let has_writeback = fstatfs(&root)?.f_type != TMPFS_MAGIC;
         let settled_before = has_writeback.then_some((now.0.saturating_sub(SETTLE_SECONDS), now.1));
         Ok(Self { device: fstat(&root)?.st_dev, root, hard_links, settled_before })

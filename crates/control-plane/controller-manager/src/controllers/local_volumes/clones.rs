@@ -10,6 +10,7 @@ use futures::FutureExt;
 use isopod_api::json;
 use isopod_api::keys::COPYING_FINALIZER;
 use isopod_api::kind::ApiObject;
+use isopod_api::quantity::{Format, Quantity};
 use isopod_api::view::core::{Node, PersistentVolume, PersistentVolumeClaim};
 use isopod_api::view::storage::StorageClass;
 use isopod_backoff::Exponential;
@@ -21,6 +22,7 @@ use isopod_controller_manager_core::meta::{Meta, reference};
 use isopod_controller_manager_core::plan::Event;
 use isopod_local_volume::Client;
 use isopod_local_volume::messages::{CopyOptions, DEFAULT_FREEZE_SECONDS_MAX, Writers};
+use isopod_local_volume::moves::capacity_bytes;
 use isopod_rules::classes::class_of;
 use isopod_rules::local_volumes::is_built_in;
 use isopod_rules::volumes::SELECTED_NODE;
@@ -136,19 +138,22 @@ async fn sync(
     let (Some(plan), Some(node), Some(source)) = (plan, node, DataSource::of(claim)) else {
         return Ok(SyncResult::default());
     };
-    let from = match source {
+    let (from, source_bytes) = match source {
         DataSource::Snapshot(snapshot) => snapshots::directory(api, claim.namespace(), snapshot).await?,
         DataSource::Claim(source) => {
             let volume =
                 Some(caches.of_claim(claim.namespace(), source)?).filter(|volume| is_built_in(volume));
             let volume =
                 volume.ok_or_else(|| Failure(format!("the volume of {source:?} has another provisioner")))?;
-            Directory {
-                node: Client::new(api, &node_of(&caches.nodes, &volume)?),
-                name: volume.name().to_owned(),
-            }
+            let node = Client::new(api, &node_of(&caches.nodes, &volume)?);
+            (Directory { node, name: volume.name().to_owned() }, capacity_bytes(&volume))
         }
     };
+    // Quotas count only the request.
+    if let Some(bytes) = source_bytes.filter(|bytes| requested_bytes(claim) < Some(*bytes)) {
+        let size = Quantity::from_value(bytes.cast_signed(), Format::BinarySi);
+        return Err(Failure(format!("the claim requests less than the {size} of its source")));
+    }
     if !has_finalizer(claim) {
         set_finalizer(api, claim, true).await?;
     }

@@ -26,6 +26,7 @@ use isopod_local_volume::messages::{StateOptions, Writers};
 use isopod_local_volume::moves::{Phase, capacity_bytes, is_fenced, set_fence};
 use isopod_local_volume::{Client, Move};
 use isopod_rules::local_volumes::{VolumeRoot, is_built_in, is_on};
+use isopod_rules::node::rejects_writes;
 use isopod_rules::pod::is_terminal;
 use isopod_rules::volumes::claim_name;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, Preconditions};
@@ -303,7 +304,11 @@ impl Mover<'_> {
                 }
                 Ok(())
             };
-            while_ready(&self.nodes, &[kept, other], remove).await?;
+            let removed = while_ready(&self.nodes, &[kept, other], remove).await;
+            // A copy on a read-only disk stays, and a later move to that node sets it aside.
+            if !rejects_writes(&other_node) {
+                removed?;
+            }
         }
         self.advance(&[found.phase], if is_switched { Phase::Done } else { Phase::Failed }, |_, _| {})
             .await?;
@@ -334,18 +339,12 @@ impl Mover<'_> {
             {
                 let mut volumes = pod.spec().volumes().iter();
                 let uses = volumes.any(|volume| claim_name(pod.name(), volume).as_deref() == Some(claim));
-                if !uses || is_terminal(&pod) || deleted.iter().any(|other| other.uid() == pod.uid()) {
+                let has_ended = is_terminal(&pod) && !pod.metadata().is_deleting();
+                if !uses || has_ended || deleted.iter().any(|other| other.uid() == pod.uid()) {
                     continue;
                 }
-                let preconditions =
-                    Some(Preconditions { uid: Some(pod.uid().to_owned()), resource_version: None });
-                match pods
-                    .delete(pod.name(), &DeleteParams { preconditions, ..DeleteParams::default() })
-                    .await
-                {
-                    Err(error) if !has_code(&error, 404) && !is_conflict(&error) => return Err(error.into()),
-                    _ => deleted.push(pod),
-                }
+                delete(&pods, &pod, None).await?;
+                deleted.push(pod);
             }
         }
         Ok(deleted)
@@ -357,11 +356,21 @@ impl Mover<'_> {
         for pod in pods {
             let grace = pod.spec().termination_grace_period_seconds().unwrap_or(0);
             let api = Api::<Pod>::namespaced(self.executor.client().clone(), pod.namespace());
-            while api
-                .get_opt(pod.name())
-                .await?
-                .is_some_and(|now| now.uid() == pod.uid() && !is_terminal(&now))
-            {
+            while let Some(now) = api.get_opt(pod.name()).await?.filter(|now| now.uid() == pod.uid()) {
+                // Its kubelet kills the containers, but cannot remove their files, and so never finishes the deletion. The
+                // last pass still waits for the unmount of a volume that can be written.
+                let is_stuck =
+                    self.nodes.find("", pod.spec().node_name()).is_some_and(|node| rejects_writes(&node));
+                if is_stuck
+                    && (is_terminal(&now)
+                        || begun.elapsed().as_secs() > grace.unsigned_abs().saturating_add(2))
+                {
+                    delete(&api, pod, Some(0)).await?;
+                    break;
+                }
+                if is_terminal(&now) {
+                    break;
+                }
                 if begun.elapsed().as_secs() > grace.unsigned_abs().saturating_add(STOP_MARGIN_SECONDS) {
                     return Err(Failure(format!("pod {} does not stop", pod.name())));
                 }
@@ -413,6 +422,18 @@ impl Mover<'_> {
                 patched => return Ok(Some(patched?)),
             }
         }
+    }
+}
+
+/// Deletes a pod, unless it is gone or replaced.
+async fn delete(api: &Api<Pod>, pod: &Pod, grace_period_seconds: Option<u32>) -> Result<(), Failure> {
+    let preconditions = Some(Preconditions { uid: Some(pod.uid().to_owned()), resource_version: None });
+    match api
+        .delete(pod.name(), &DeleteParams { preconditions, grace_period_seconds, ..DeleteParams::default() })
+        .await
+    {
+        Err(error) if !has_code(&error, 404) && !is_conflict(&error) => Err(error.into()),
+        _ => Ok(()),
     }
 }
 

@@ -14,7 +14,7 @@ use isopod_client::Store;
 use isopod_local_volume::Client;
 use isopod_local_volume::messages::{ReadOptions, ReceiveOptions, Writers};
 use isopod_rules::local_volumes;
-use isopod_rules::node::is_ready;
+use isopod_rules::node::{is_ready, rejects_writes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -100,6 +100,7 @@ pub(super) fn node_of(nodes: &Store<Node>, volume: &PersistentVolume) -> Result<
 }
 
 /// Does `work` unless or until one of the nodes is not Ready. A node that hangs keeps its connections open.
+/// A node whose disk is read-only does not hang, and its volumes need to be copied most of all.
 pub(super) async fn while_ready<T>(
     nodes: &Store<Node>,
     names: &[&str],
@@ -107,8 +108,9 @@ pub(super) async fn while_ready<T>(
 ) -> Result<T, Failure> {
     let mut work = std::pin::pin!(work);
     loop {
-        if let Some(name) =
-            names.iter().find(|name| !nodes.find("", name).is_some_and(|node| is_ready(&node)))
+        if let Some(name) = names
+            .iter()
+            .find(|name| !nodes.find("", name).is_some_and(|node| is_ready(&node) || rejects_writes(&node)))
         {
             return Err(Failure(format!("node {name} is not Ready")));
         }

@@ -161,8 +161,12 @@ fn location(api: &kube::Client, content: &Content) -> Result<Directory, Failure>
     }
 }
 
-/// The copy behind a snapshot that is ready.
-pub(super) async fn directory(api: &kube::Client, namespace: &str, name: &str) -> Result<Directory, Failure> {
+/// The copy behind a snapshot that is ready, and the capacity of its volume.
+pub(super) async fn directory(
+    api: &kube::Client,
+    namespace: &str,
+    name: &str,
+) -> Result<(Directory, Option<u64>), Failure> {
     let failure = |why: &str| Failure(format!("VolumeSnapshot {name:?} {why}"));
     let snapshots = Api::<CustomObject>::namespaced_with(api.clone(), namespace, &resource(SNAPSHOT));
     let snapshot = Snapshot::of(snapshots.get_opt(name).await?.ok_or_else(|| failure("does not exist"))?);
@@ -173,7 +177,7 @@ pub(super) async fn directory(api: &kube::Client, namespace: &str, name: &str) -
     if !content.is_own() {
         return Err(failure("has another driver"));
     }
-    location(api, &content)
+    Ok((location(api, &content)?, content.status.restore_size.map(i64::unsigned_abs)))
 }
 
 struct Snapshots {
