@@ -16,19 +16,17 @@ use rustic_core::{DataId, FileType, Id};
 
 use crate::chunks::{Chunk, ZEROS_BYTES_MAX, zeros_id};
 use crate::error::Error;
-use crate::keys::{hash, store_by_hash};
+use crate::index::INDEX_BLOBS;
+use crate::keys::hash;
 use crate::node;
-use crate::pack::{IndexFile, OpenPack, PackEntry, SealedBlob, Sealer};
+use crate::pack::{IndexFile, OpenPack, PACK_BLOBS_MAX, PackEntry, SealedBlob, Sealer};
 use crate::repository::Repository;
 
 /// A batch is worth a thread once it has so many bytes or steps.
 const BATCH_BYTES: usize = 2 << 20;
 const BATCH_STEPS: usize = 2000;
-const PACK_BLOBS_MAX: usize = 10_000;
 /// Packs that are being stored at once.
 const UPLOADS_MAX: usize = 2;
-/// The blobs of one index file. restic writes about as many.
-const INDEX_BLOBS: usize = 50_000;
 /// Limit on the references to blobs that holes and hard links add to a tree. They cost a pod nothing, and the backup 100
 /// bytes of memory each. It allows for 32 TiB of holes, or 2 TiB of repeated content.
 const REPEATS_MAX: usize = 4 << 20;
@@ -113,12 +111,7 @@ impl<'scope, 'env> Archiver<'scope, 'env> {
         };
         let mut directories: Vec<_> = root.ancestors().skip(1).map(ancestor).collect();
         directories.reverse();
-        // As `rustic_core` has it, which would otherwise repack them.
-        let pack = |kind| {
-            let (first, growth, limit) = repository.open.config().packsize(kind);
-            let bytes = u64::from(first) + repository.index.bytes(kind).isqrt() * u64::from(growth);
-            (OpenPack::default(), bytes.min(limit.into()).min(1 << 30) as usize)
-        };
+        let pack = |kind| (OpenPack::default(), repository.pack_bytes(kind));
         Self {
             scope,
             repository,
@@ -337,10 +330,17 @@ impl Repository {
         Sealer::new(&self.locks.cipher, self.compression())
     }
 
+    /// The length at which a pack is full. It follows the config as rustic does, which would otherwise repack them.
+    pub(crate) fn pack_bytes(&self, kind: BlobType) -> usize {
+        let (first, growth, limit) = self.open.config().packsize(kind);
+        let bytes = u64::from(first) + self.index.bytes(kind).isqrt() * u64::from(growth);
+        bytes.min(limit.into()).min(1 << 30) as usize
+    }
+
     /// Stores an index file, and returns it.
     pub(crate) fn store_index(&self, packs: Vec<PackEntry>) -> Result<(Id, Vec<PackEntry>), Error> {
         let file = IndexFile { packs: Some(packs) };
         let sealed = self.locks.cipher.seal_file(&file, self.compression());
-        Ok((store_by_hash(&*self.backend.store, FileType::Index, sealed)?, file.packs.unwrap_or_default()))
+        Ok((self.files.store(FileType::Index, sealed)?, file.packs.unwrap_or_default()))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Snapshots without the tag `isopod` are someone else's, and are left alone.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
@@ -18,6 +18,8 @@ const NAMESPACE_TAG: &str = "namespace=";
 const CLUSTER_TAG: &str = "cluster=";
 const CLUSTER_NAME_TAG: &str = "cluster-name=";
 const CA_TAG: &str = "ca=";
+/// On the snapshot of a volume: the ID of the cluster's snapshot, which can then be read even if a listing lacks it.
+pub(crate) const PART_OF_TAG: &str = "part-of=";
 /// The path of a draft's snapshot begins with it, so that restic's `--path` does not select a draft.
 pub(crate) const DRAFTS: &str = "/incomplete";
 
@@ -172,6 +174,14 @@ impl Backup {
     pub fn is_damaged(&self) -> bool {
         self.lost_volumes > 0 || !self.damaged.is_empty()
     }
+}
+
+/// isopod's snapshots that belong to no backup.
+pub(crate) fn leftovers(snapshots: &[SnapshotFile]) -> impl Iterator<Item = &SnapshotFile> {
+    let clusters = snapshots.iter().filter(|snapshot| TreePath::of(snapshot) == Some(TreePath::Cluster));
+    let names: HashSet<&str> = clusters.filter_map(|snapshot| tag(snapshot, BACKUP_TAG)).collect();
+    let own = snapshots.iter().filter(|snapshot| snapshot.tags.contains(OWN_TAG));
+    own.filter(move |snapshot| tag(snapshot, BACKUP_TAG).is_none_or(|name| !names.contains(name)))
 }
 
 pub(crate) fn tag<'a>(snapshot: &'a SnapshotFile, prefix: &str) -> Option<&'a str> {

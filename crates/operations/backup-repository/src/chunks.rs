@@ -81,7 +81,8 @@ impl Boundaries {
         if config.chunker() == Chunker::FixedSize {
             return Ok(Self::Fixed(config.chunk_size().max(1)));
         }
-        let polynomial = config.poly().map_err(|error| Error::damaged(&error))?;
+        let polynomial =
+            config.poly().map_err(|_| Error::Damaged("its config has no chunker polynomial".to_owned()))?;
         Ok(Self::Content {
             hash: Box::new(Rabin64::new_with_polynom(WINDOW_BITS, &polynomial)),
             mask: (config.chunk_size() as u64).saturating_sub(1),

@@ -8,17 +8,17 @@ use std::collections::HashMap;
 use isopod_dir_tree::copy::DEPTH_MAX;
 use pariter::IteratorExt;
 use rustic_core::repofile::{BlobType, SnapshotFile};
-use rustic_core::{CheckOptions, FileType, Id, RepairIndexOptions};
+use rustic_core::{FileType, Id};
 
-use crate::backend;
 use crate::catalog::{self, Backup};
 use crate::error::Error;
-use crate::index::PackState;
+use crate::files::path;
+use crate::index::{Pack, PackState};
 use crate::keys::hash;
-use crate::pack::{OpenPack, SealedBlob};
+use crate::pack::{BlobEntry, IndexFile, OpenPack, SealedBlob};
 use crate::repository::{Access, Repository};
 
-const FOLDER: &str = "damaged";
+pub(crate) const FOLDER: &str = "damaged";
 /// The directories of a snapshot above its tree.
 const ANCESTORS_MAX: usize = 8;
 /// Packs that are read at once.
@@ -52,6 +52,16 @@ pub struct Verification {
     pub cursor: String,
     /// The paths of those that were damaged.
     pub damaged_packs: Vec<String>,
+    /// The paths of those that have their hash, but other blobs than the index says. Only [`Share::All`] looks for them.
+    misdescribed_packs: Vec<String>,
+}
+
+/// What the read-back of a pack has found.
+enum Verdict {
+    Intact,
+    Suspect,
+    Misdescribed,
+    Unavailable,
 }
 
 /// The result of a check.
@@ -95,17 +105,16 @@ impl Repository {
         self.index.has_losses() || self.snapshots.iter().any(lacks_root)
     }
 
-    /// The number of snapshots that cannot be read, whose backups lack them or are not listed.
-    pub fn unreadable_snapshots(&self) -> usize {
-        self.unreadable_snapshots.len()
-    }
-
     /// The backups, the oldest first, without a look at their data.
     pub fn listed_backups(&self) -> Vec<Backup> {
         catalog::backups(&self.snapshots)
     }
 
-    pub(crate) fn inspected_backups(&self) -> Result<Vec<Backup>, Error> {
+    pub(crate) fn damaged_backups(&self) -> Result<Vec<Backup>, Error> {
+        Ok(self.inspected_backups()?.into_iter().filter(Backup::is_damaged).collect())
+    }
+
+    fn inspected_backups(&self) -> Result<Vec<Backup>, Error> {
         let (mut backups, mut known) = (self.listed_backups(), HashMap::new());
         for backup in &mut backups {
             for saved in backup.volumes.iter().chain([&backup.cluster]) {
@@ -151,8 +160,30 @@ impl Repository {
     /// Compares packs with their hashes, and sets those aside that differ.
     ///
     /// # Errors
-    /// The store fails.
+    /// The store fails, or does not return a pack; a backup then no longer relies on that pack.
     pub fn verify(&mut self, share: &Share) -> Result<Verification, Error> {
+        let (mut verification, suspects, mut unavailable) = self.read_back(share)?;
+        let blobs = if suspects.is_empty() { Vec::new() } else { self.index.blobs_by_pack() };
+        for suspect in &suspects {
+            let id = self.index.packs[*suspect].id;
+            match self.salvage(&id, &blobs[*suspect]) {
+                Err(Error::Unavailable(_)) => unavailable.push(id),
+                damaged => verification.damaged_packs.extend(damaged?),
+            }
+        }
+        if !suspects.is_empty() {
+            self.load()?;
+        }
+        for at in 0..self.index.packs.len() {
+            if unavailable.contains(&self.index.packs[at].id) {
+                self.index.distrust(at);
+            }
+        }
+        unavailable.first().map_or(Ok(verification), |id| Err(Error::Unavailable(path(FileType::Pack, id))))
+    }
+
+    /// Also returns the numbers of the packs that may be damaged, and the packs that the store does not return.
+    fn read_back(&self, share: &Share) -> Result<(Verification, Vec<usize>, Vec<Id>), Error> {
         let packs = &self.index.packs;
         let in_state = |state| (0..packs.len()).filter(move |at| packs[*at].state == state);
         let mut chosen: Vec<usize> = in_state(PackState::Present).collect();
@@ -175,135 +206,190 @@ impl Repository {
         let mut verification = Verification {
             bytes: chosen.iter().map(|at| u64::from(packs[*at].bytes)).sum(),
             cursor: chosen.last().map(|at| packs[*at].id.to_hex().to_string()).unwrap_or_default(),
-            damaged_packs: Vec::new(),
+            ..Verification::default()
         };
-        let mut suspects: Vec<usize> = in_state(PackState::WrongLength).collect();
-        std::thread::scope(|scope| {
-            let compare = |at: usize| {
-                let content = self.read_file(FileType::Pack, &packs[at].id)?;
-                Ok::<_, Error>(content.is_none_or(|content| hash(&content) != packs[at].id).then_some(at))
+        let (mut suspects, mut unavailable) = (Vec::from_iter(in_state(PackState::WrongLength)), Vec::new());
+        let blobs = matches!(share, Share::All).then(|| self.index.blobs_by_pack());
+        let compare = |at: usize| {
+            let is_described = |content: &[u8]| {
+                let has = |blob: &BlobEntry| self.decode(blob.within(content)?, blob.plain_length, &blob.id);
+                blobs.as_ref().is_none_or(|blobs| blobs[at].iter().all(|blob| has(blob).is_some()))
             };
-            for suspect in chosen.into_iter().parallel_map_scoped_custom(
+            let verdict = match self.files.read(FileType::Pack, &packs[at].id) {
+                Err(Error::Unavailable(_)) => Verdict::Unavailable,
+                read => match read?.filter(|content| hash(content) == packs[at].id) {
+                    Some(content) if is_described(&content) => Verdict::Intact,
+                    Some(_) => Verdict::Misdescribed,
+                    None => Verdict::Suspect,
+                },
+            };
+            Ok::<_, Error>((at, verdict))
+        };
+        std::thread::scope(|scope| {
+            for read in chosen.into_iter().parallel_map_scoped_custom(
                 scope,
                 |options| options.threads(READS_MAX),
                 compare,
             ) {
-                suspects.extend(suspect?);
+                match read? {
+                    (_, Verdict::Intact) => {}
+                    (at, Verdict::Suspect) => suspects.push(at),
+                    (at, Verdict::Unavailable) => unavailable.push(packs[at].id),
+                    (at, Verdict::Misdescribed) => {
+                        verification.misdescribed_packs.push(path(FileType::Pack, &packs[at].id))
+                    }
+                }
             }
-            Ok::<_, Error>(())
-        })?;
-        for suspect in &suspects {
-            verification.damaged_packs.extend(self.salvage(*suspect)?);
-        }
-        if !suspects.is_empty() {
-            self.load()?;
-        }
-        Ok(verification)
+            Ok((verification, suspects, unavailable))
+        })
     }
 
     /// Reads a pack a second time. Returns its path if it is damaged.
-    fn salvage(&self, number: usize) -> Result<Option<String>, Error> {
-        let id = &self.index.packs[number].id;
-        let Some(content) = self.read_file(FileType::Pack, id)?.filter(|content| hash(content) != *id) else {
+    fn salvage(&self, id: &Id, blobs: &[BlobEntry]) -> Result<Option<String>, Error> {
+        let Some(content) = self.files.read(FileType::Pack, id)?.filter(|content| hash(content) != *id)
+        else {
             return Ok(None);
         };
         let mut intact = OpenPack::default();
-        for (kind, id, location) in self.index.blobs_in(number) {
-            let sealed =
-                content.get(location.offset as usize..).and_then(|rest| rest.get(..location.length as usize));
-            if let Some(sealed) = sealed.filter(|sealed| self.locks.cipher.open(sealed).is_some()) {
-                intact.add(&SealedBlob {
-                    id,
-                    kind,
-                    bytes: sealed.to_vec(),
-                    plain_length: location.plain_length,
-                });
+        for blob @ &BlobEntry { id, kind, plain_length, .. } in blobs {
+            if let Some(sealed) =
+                blob.within(&content).filter(|sealed| self.locks.cipher.open(sealed).is_some())
+            {
+                intact.add(&SealedBlob { id, kind, bytes: sealed.to_vec(), plain_length });
             }
         }
         if !intact.blobs.is_empty() {
             self.store_index(vec![intact.store(&self.locks)?])?;
         }
-        self.set_aside(FileType::Pack, id).map(Some)
+        self.set_aside(FileType::Pack, id)
     }
 
-    /// Returns the path that the file had.
-    fn set_aside(&self, kind: FileType, id: &Id) -> Result<String, Error> {
-        let (store, path) = (&self.backend.store, backend::path(kind, id));
-        if let Some(content) = self.read_file(kind, id)? {
-            let aside = format!("{FOLDER}/{path}");
-            store.write(&aside, &[content]).map_err(Error::store("write", &aside))?;
-            store.remove(&path).map_err(Error::store("remove", &path))?;
+    fn is_damaged(&self, kind: FileType, id: &Id, content: &[u8]) -> bool {
+        match kind {
+            FileType::Snapshot => self.locks.cipher.open_file::<SnapshotFile>(content).is_none(),
+            FileType::Index => self.locks.cipher.open_file::<IndexFile>(content).is_none(),
+            _ => hash(content) != *id,
         }
-        Ok(path)
     }
 
-    /// Makes the index files say what the packs have, unless that would hide that backups are damaged. Returns those.
-    pub(crate) fn repair_index(&mut self) -> Result<Vec<Backup>, Error> {
-        let mut damaged = self.inspected_backups()?;
-        damaged.retain(Backup::is_damaged);
-        if damaged.is_empty() {
-            self.confirm_lock()?;
-            for file in &self.index.unreadable_files {
-                self.set_aside(FileType::Index, file)?;
+    /// Moves a file that is still damaged when it is read again, and returns the path that it had.
+    pub(crate) fn set_aside(&self, kind: FileType, id: &Id) -> Result<Option<String>, Error> {
+        let damaged = self.files.read(kind, id)?.filter(|content| self.is_damaged(kind, id, content));
+        let Some(content) = damaged else { return Ok(None) };
+        // What was read may have been damaged only on its way.
+        let (from, to) = (path(kind, id), format!("{FOLDER}/{}", path(kind, id)));
+        if !self.files.store.copy(&from, &to).map_err(Error::store("copy", &from))? {
+            self.files.write(&to, content)?;
+        }
+        self.files.remove(kind, id)?;
+        Ok(Some(path(kind, id)))
+    }
+
+    /// Moves the files back that were set aside after a faulty download, and returns their paths.
+    fn put_back(&mut self) -> Result<Vec<String>, Error> {
+        let mut returned = Vec::new();
+        for kind in [FileType::Snapshot, FileType::Index, FileType::Pack] {
+            for (name, _) in self.files.names(&format!("{FOLDER}/{}", kind.dirname()))? {
+                let Ok(id) = name.parse::<Id>() else { continue };
+                let is_missed = |pack: &Pack| pack.id == id && pack.state == PackState::Missing;
+                if kind == FileType::Pack && !self.index.packs.iter().any(is_missed) {
+                    continue;
+                }
+                let (aside, own) = (format!("{FOLDER}/{}", path(kind, &id)), path(kind, &id));
+                // A snapshot or an index file may have its hash, and still be of no use.
+                let is_intact =
+                    |content: &bytes::Bytes| hash(content) == id && !self.is_damaged(kind, &id, content);
+                if let Some(content) = self.files.probe(&aside, None)?.filter(is_intact) {
+                    self.files.store(kind, content.into())?;
+                    self.files.confirm(kind, &id)?;
+                    self.files.remove_path(&aside)?;
+                    returned.push(own);
+                }
             }
-            self.backend.outcome(self.open.repair_index(&RepairIndexOptions::default(), false))?;
+        }
+        if !returned.is_empty() {
             self.load()?;
         }
-        Ok(damaged)
+        Ok(returned)
     }
 
     /// Checks that all data of all snapshots is there, and with `reads_data` that it is intact. What no backup needs is
     /// repaired, unless the repository is open for reading.
     ///
     /// # Errors
-    /// The store fails.
+    /// The store fails, or does not return a file.
     pub fn check(&mut self, reads_data: bool) -> Result<Findings, Error> {
-        let mut findings = Findings::default();
-        if self.access == Access::Read {
-            findings.damaged_backups =
-                self.inspected_backups()?.into_iter().filter(Backup::is_damaged).collect();
-            findings.faults.extend(
-                (self.unreadable_snapshots() + self.losses() > 0).then(|| "it has lost files".to_owned()),
-            );
-            if findings.faults.is_empty() && !self.shows_loss() {
-                findings.faults = self.library_check(reads_data)?;
-            }
-            return Ok(findings);
+        self.require_available()?;
+        let (mut findings, repairs) = (Findings::default(), self.access != Access::Read);
+        if repairs {
+            let back = |path| format!("{path} is intact after all, and is back from {FOLDER}/");
+            findings.repairs.extend(self.put_back()?.into_iter().map(back));
         }
-        for file in std::mem::take(&mut self.unreadable_snapshots) {
-            let path = self.set_aside(FileType::Snapshot, &file)?;
-            findings.faults.push(format!(
-                "{path} was unreadable, and is now in {FOLDER}/: its backup is partial or gone"
-            ));
+        for file in self.unreadable_snapshots.iter().filter(|_| repairs) {
+            let moved = |path| {
+                format!("{path} was unreadable, and is now in {FOLDER}/: its backup is partial or gone")
+            };
+            findings.faults.extend(self.set_aside(FileType::Snapshot, file)?.map(moved));
         }
-        if !self.shows_loss() && self.library_check(reads_data)?.is_empty() {
-            findings.damaged_backups = self.backups()?.into_iter().filter(Backup::is_damaged).collect();
-            return Ok(findings);
+        if repairs && !self.unreadable_snapshots.is_empty() {
+            self.load()?;
         }
-        let damaged_packs = self.verify(if reads_data { &Share::All } else { &Share::Trees })?.damaged_packs;
-        let moved =
-            |path| format!("{path} was damaged, and is now in {FOLDER}/; its intact data is in a new pack");
-        findings.repairs = damaged_packs.iter().map(moved).collect();
-        findings.damaged_backups = self.repair_index()?;
+        let used = |repository: &Self| match repository.used_blobs() {
+            Err(Error::Damaged(fault)) => Ok(Err(fault)),
+            used => used.map(Ok),
+        };
+        let mut found = used(self)?;
+        let share = if reads_data { Share::All } else { Share::Trees };
+        if reads_data || found.is_err() || self.index.has_losses() {
+            let verified = match repairs {
+                true => self.verify(&share)?,
+                false => {
+                    let (verified, suspects, unavailable) = self.read_back(&share)?;
+                    if let Some(id) = unavailable.first() {
+                        return Err(Error::Unavailable(path(FileType::Pack, id)));
+                    }
+                    let damaged =
+                        |at: usize| format!("{} is damaged", path(FileType::Pack, &self.index.packs[at].id));
+                    findings.faults.extend(suspects.into_iter().map(damaged));
+                    verified
+                }
+            };
+            let moved = |path| {
+                format!("{path} was damaged, and is now in {FOLDER}/; its intact data is in a new pack")
+            };
+            findings.repairs.extend(verified.damaged_packs.iter().map(moved));
+            let misdescribed = |path| format!("{path} has other data than the index says");
+            findings.faults.extend(verified.misdescribed_packs.iter().map(misdescribed));
+            // The index may have been loaded again.
+            found = used(self)?;
+        }
+        findings.damaged_backups = match found {
+            Ok(_) => self.backups()?.into_iter().filter(Backup::is_damaged).collect(),
+            Err(_) => self.damaged_backups()?,
+        };
+        let is_unindexed = |pack: &u32| self.index.packs[*pack as usize].state == PackState::Unindexed;
+        let is_outdated =
+            self.index.has_losses() || found.as_ref().is_ok_and(|used| used.values().any(is_unindexed));
+        if !repairs && (is_outdated || !self.unreadable_snapshots.is_empty()) {
+            findings.faults.push("it has lost files".to_owned());
+        }
+        // The entries of lost packs stay while they show that backups are damaged.
         if findings.damaged_backups.is_empty() {
-            findings.repairs.push("the index was rebuilt, and no backup has lost data".to_owned());
-            findings.faults.extend(self.library_check(reads_data)?);
+            findings.faults.extend(found.err());
+            if repairs && is_outdated {
+                self.rebuild_index()?;
+                findings.repairs.push("the index was rebuilt, and no backup has lost data".to_owned());
+            }
         }
         Ok(findings)
     }
 
-    fn library_check(&self, reads_data: bool) -> Result<Vec<String>, Error> {
-        let found = self.backend.outcome(self.open.check(CheckOptions::default().read_data(reads_data)))?;
-        // The library does not export the type of a finding's level. Its warnings are about leftovers that pruning removes.
-        let errors = found.0.iter().filter(|(level, _)| format!("{level:?}") == "Error");
-        let line = |text: String| {
-            text.split("Backtrace")
-                .next()
-                .unwrap_or_default()
-                .split_whitespace()
-                .collect::<Vec<_>>()
-                .join(" ")
-        };
-        Ok(errors.map(|(_, error)| line(error.to_string())).collect())
+    /// Makes the index files say what the packs have.
+    fn rebuild_index(&mut self) -> Result<(), Error> {
+        self.require_removal()?;
+        let unindexed = self.unindexed()?;
+        let is_present = |at: usize| self.index.packs[at].state == PackState::Present;
+        self.rewrite_index(&is_present, self.index.blobs_by_pack(), unindexed)?;
+        self.load()
     }
 }

@@ -2,8 +2,6 @@
 
 use std::io;
 
-use rustic_core::RusticError;
-
 use crate::lock::LockOwner;
 
 /// Why an operation on a repository failed.
@@ -12,8 +10,10 @@ pub enum Error {
     /// The location has no `config` file.
     #[error("there is no repository at {0}")]
     Missing(String),
-    /// A new repository would be mixed with what is there.
-    #[error("{0} has files of a repository, but no config file")]
+    /// The config file is missing or cannot be decoded. A new repository would be mixed with what is there.
+    #[error(
+        "{0} has files of a repository, but its storage returns no valid config file: try again later, or put back a copy"
+    )]
     Incomplete(String),
     /// No key of the repository opens with it.
     #[error("the passphrase is wrong for the repository at {0}")]
@@ -24,6 +24,12 @@ pub enum Error {
          until its lock expires after 30 minutes"
     )]
     Locked(LockOwner),
+    /// The store lists a lock with this path, and does not return it.
+    #[error(
+        "the storage lists {0}, but does not return that file: if no other program uses the repository, run \
+         `isopod backup unlock`"
+    )]
+    UnreadableLock(String),
     /// Others may have pruned the repository meanwhile.
     #[error("the lock of the repository was removed, or could not be renewed in time")]
     LockLost,
@@ -37,6 +43,15 @@ pub enum Error {
         /// Its error.
         cause: io::Error,
     },
+    /// The store lists this file or has just accepted it, but does not return it. That says nothing about its data.
+    #[error("the repository has {0}, but its storage does not return that file: try again later")]
+    Unavailable(String),
+    /// The listing of this folder lacks a file that was just written.
+    #[error("the storage's listing of {0}/ lacks the newest files: try again later")]
+    StaleListing(String),
+    /// rustic has a setting for that.
+    #[error("the repository is set to be append-only")]
+    AppendOnly,
     /// The other side of a stream failed.
     #[error(transparent)]
     Transfer(#[from] io::Error),
@@ -45,9 +60,8 @@ pub enum Error {
     Damaged(String),
     /// The backups of these names lack data.
     #[error(
-        "the repository is damaged, and these backups cannot be restored: {}; put the repository's lost \
-         files back, or remove these backups with \
-         `isopod backup delete`",
+        "the repository is damaged, and these backups cannot be restored: {}; the storage may only be hiding files, \
+         so run `isopod backup check` later; then put the lost files back, or remove these backups with `isopod backup delete`",
         .0.join(" ")
     )]
     DamagedBackups(Vec<String>),
@@ -56,11 +70,5 @@ pub enum Error {
 impl Error {
     pub(crate) fn store(action: &'static str, path: &str) -> impl FnOnce(io::Error) -> Self {
         move |cause| Self::Store { action, path: path.to_owned(), cause }
-    }
-
-    /// The library's message, without its advice on reporting bugs.
-    pub(crate) fn damaged(error: &RusticError) -> Self {
-        let text = error.display_log();
-        Self::Damaged(text.trim_start_matches("Error: ").split_whitespace().collect::<Vec<_>>().join(" "))
     }
 }

@@ -8,9 +8,8 @@ use rustic_core::{FileType, Id};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::backend::path;
 use crate::error::Error;
-use crate::store::Store;
+use crate::files::Files;
 
 /// The first byte of a file that is compressed.
 const ZSTD: u8 = 2;
@@ -67,16 +66,8 @@ pub(crate) fn hash(content: &[u8]) -> Id {
     Id::new(digest(&SHA256, content).as_ref().try_into().expect("SHA-256 has 32 bytes"))
 }
 
-/// Stores a file under its hash.
-pub(crate) fn store_by_hash(store: &dyn Store, kind: FileType, content: Vec<u8>) -> Result<Id, Error> {
-    let id = hash(&content);
-    let path = path(kind, &id);
-    store.write(&path, &[content.into()]).map_err(Error::store("write", &path))?;
-    Ok(id)
-}
-
 /// Stores a new master key, encrypted with the passphrase.
-pub(crate) fn create(store: &dyn Store, passphrase: &str) -> Result<MasterKey, Error> {
+pub(crate) fn create(files: &Files, passphrase: &str) -> Result<MasterKey, Error> {
     let (master, salt, mut key) = (MasterKey::new(), rand::random::<[u8; 64]>(), [0; 64]);
     let cost = scrypt::Params::new(LOG_N, BLOCK_SIZE, PARALLELISM).expect("the cost is valid");
     scrypt::scrypt(passphrase.as_bytes(), &salt, &cost, &mut key).expect("the length is valid");
@@ -91,6 +82,7 @@ pub(crate) fn create(store: &dyn Store, passphrase: &str) -> Result<MasterKey, E
         data: Cipher::new(&key).seal(&serde_json::to_vec(&master).expect("a key is JSON")),
         salt: salt.to_vec(),
     };
-    store_by_hash(store, FileType::Key, serde_json::to_vec(&file).expect("a key is JSON"))?;
+    let id = files.store(FileType::Key, serde_json::to_vec(&file).expect("a key is JSON"))?;
+    files.confirm(FileType::Key, &id)?;
     Ok(master)
 }

@@ -1,7 +1,8 @@
-//! Backups in a restic repository, which `rustic_core` creates, opens, checks and prunes.
+//! Backups in a restic repository, which `rustic_core` creates and opens.
 //!
-//! Packs and their index are written and read here. The library's archiver reads holes as zeros, hands each small file
-//! through five threads, and trusts an index whose packs are gone.
+//! All other files are written and read here. The library's archiver reads holes as zeros, hands each small file through
+//! five threads, and trusts an index whose packs are gone. Its check and its prune list the repository again, and panic
+//! if the read of a directory fails.
 //!
 //! A [`Backup`] is one restic snapshot of each volume, at `/volumes/NAMESPACE/CLAIM`, and one of `/cluster`, which is
 //! written last. Tags tie them together, so they survive `restic copy`. Until a tree is known to be whole, its snapshot is
@@ -18,6 +19,7 @@ mod catalog;
 mod chunks;
 mod damage;
 mod error;
+mod files;
 mod index;
 mod keys;
 mod lock;

@@ -3,11 +3,11 @@
 //! A lock is a file that is renewed every five minutes. It is stale after thirty, or as soon as its process has ended
 //! on this machine. Each side writes its lock and then looks for the other's.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, SyncSender};
 use std::thread::JoinHandle;
 use std::time::Duration;
-use std::{fmt, io};
 
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
@@ -16,8 +16,8 @@ use rustix::process::{Pid, test_kill_process};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
+use crate::files::Files;
 use crate::keys::{Cipher, hash};
-use crate::store::Store;
 
 const FOLDER: &str = "locks";
 const RENEWAL: Duration = Duration::from_secs(5 * 60);
@@ -68,9 +68,18 @@ struct LockFile {
 
 /// The locks of one repository.
 pub(crate) struct Locks {
-    pub(crate) store: Arc<dyn Store>,
+    pub(crate) files: Arc<Files>,
     pub(crate) cipher: Cipher,
     pub(crate) holder: Holder,
+}
+
+/// The lock files of a listing, by their paths.
+#[derive(Default)]
+struct Listed {
+    /// One that cannot be decoded was never written whole.
+    locks: Vec<(String, LockFile)>,
+    /// The store does not return them. They were probably removed, but may be anybody's.
+    unavailable: Vec<String>,
 }
 
 impl Locks {
@@ -79,47 +88,50 @@ impl Locks {
         let file = LockFile { time: now(), exclusive, hostname: host.clone(), pid: *pid };
         let sealed = self.cipher.seal_file(&file, None);
         let path = format!("{FOLDER}/{}", hash(&sealed).to_hex().as_str());
-        self.store.write(&path, &[sealed.into()]).map_err(Error::store("write", &path))?;
+        // The response may have been lost.
+        self.files.write(&path, sealed.into()).inspect_err(|_| drop(self.files.remove_path(&path)))?;
         Ok((path, file.time))
     }
 
-    /// The locks with their paths. One that cannot be decoded was never written whole.
-    fn all(&self) -> Result<Vec<(String, LockFile)>, Error> {
-        let mut locks = Vec::new();
-        'listing: loop {
-            locks.clear();
-            for (name, _) in self.store.list(FOLDER).map_err(Error::store("list", FOLDER))? {
+    fn all(&self) -> Result<Listed, Error> {
+        let (mut listed, mut seen) = (Listed::default(), Vec::new());
+        loop {
+            let mut is_current = true;
+            for (name, _) in self.files.names(FOLDER)? {
                 let path = format!("{FOLDER}/{name}");
-                match self.store.read(&path, None) {
+                let Some(id) = name.parse().ok().filter(|_| !seen.contains(&name)) else { continue };
+                seen.push(name);
+                match self.files.read_path(&path, &id) {
                     // It may have been renewed under another name.
-                    Err(error) if error.kind() == io::ErrorKind::NotFound && self.is_unlisted(&name)? => {
-                        continue 'listing;
+                    Ok(None) => is_current = false,
+                    Ok(Some(sealed)) => {
+                        listed.locks.extend(self.cipher.open_file(&sealed).map(|lock| (path, lock)))
                     }
-                    read => {
-                        let sealed = read.map_err(Error::store("read", &path))?;
-                        locks.extend(self.cipher.open_file::<LockFile>(&sealed).map(|lock| (path, lock)));
-                    }
+                    Err(Error::Unavailable(path)) => listed.unavailable.push(path),
+                    Err(error) => return Err(error),
                 }
             }
-            return Ok(locks);
+            if is_current {
+                return Ok(listed);
+            }
         }
-    }
-
-    fn is_unlisted(&self, name: &str) -> Result<bool, Error> {
-        let files = self.store.list(FOLDER).map_err(Error::store("list", FOLDER))?;
-        Ok(files.iter().all(|(listed, _)| listed != name))
     }
 
     /// Removes the locks, except those of processes that run on this machine. Returns the owners of both.
     pub(crate) fn remove_foreign(&self) -> Result<(Vec<LockOwner>, Vec<LockOwner>), Error> {
-        let (mut removed, mut kept) = (Vec::new(), Vec::new());
-        for (path, lock) in self.all()? {
+        let (mut removed, mut kept, listed) = (Vec::new(), Vec::new(), self.all()?);
+        for (path, lock) in listed.locks {
             if lock.hostname == self.holder.host && !self.is_stale(&lock) {
                 kept.push(lock.into());
             } else {
-                self.store.remove(&path).map_err(Error::store("remove", &path))?;
+                self.files.remove_path(&path)?;
                 removed.push(lock.into());
             }
+        }
+        for path in &listed.unavailable {
+            // A store updates its listing only for a file that it has.
+            self.files.write(path, Default::default())?;
+            self.files.remove_path(path)?;
         }
         Ok((removed, kept))
     }
@@ -133,13 +145,21 @@ impl Locks {
 
     /// Whether a program has ended without releasing its lock.
     pub(crate) fn has_stale(&self) -> Result<bool, Error> {
-        Ok(self.all()?.iter().any(|(_, lock)| self.is_stale(lock)))
+        Ok(self.all()?.locks.iter().any(|(_, lock)| self.is_stale(lock)))
     }
 
     /// Fails if another program's lock excludes this kind. Returns the paths of the stale ones.
     pub(crate) fn check(&self, exclusive: bool, own: &str) -> Result<Vec<String>, Error> {
+        // An exclusive holder removes files, so it must know all locks. A listing is current if it has that holder's.
+        let is_current = |listed: &Listed| !exclusive || listed.locks.iter().any(|(path, _)| path == own);
+        let attempt =
+            || Ok(Some(self.all()?).filter(|listed| is_current(listed) || !listed.unavailable.is_empty()));
+        let listed = self.files.settle(attempt)?.ok_or_else(|| Error::StaleListing(FOLDER.to_owned()))?;
+        if let Some(path) = listed.unavailable.into_iter().next().filter(|_| exclusive) {
+            return Err(Error::UnreadableLock(path));
+        }
         let mut stale = Vec::new();
-        for (path, lock) in self.all()?.into_iter().filter(|(path, _)| path != own) {
+        for (path, lock) in listed.locks.into_iter().filter(|(path, _)| path != own) {
             if self.is_stale(&lock) {
                 stale.push(path);
             } else if exclusive || lock.exclusive {
@@ -154,7 +174,7 @@ impl Locks {
         let lock = self.announce(exclusive)?;
         let own = lock.current.lock().0.clone();
         for path in self.check(exclusive, &own)?.iter().filter(|_| exclusive) {
-            self.store.remove(path).map_err(Error::store("remove", path))?;
+            self.files.remove_path(path)?;
         }
         Ok(lock)
     }
@@ -170,7 +190,7 @@ impl Locks {
                 let is_held = locks.confirm(&shared).is_ok();
                 if let Some(Ok(renewed)) = is_held.then(|| locks.write(exclusive)) {
                     let (old, _) = std::mem::replace(&mut *shared.lock(), renewed);
-                    let _ = locks.store.remove(&old);
+                    let _ = locks.files.remove_path(&old);
                 }
             }
         });
@@ -181,11 +201,9 @@ impl Locks {
         // A renewal waits meanwhile, so that it does not remove this file.
         let current = current.lock();
         let (path, renewed) = &*current;
-        match self.store.read(path, None) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Error::store("read", path)(error)),
-            Ok(_) if (self.holder.now)().duration_since(*renewed) < STALE - MARGIN => Ok(()),
-            _ => Err(Error::LockLost),
-        }
+        let is_stored = self.files.settle(|| self.files.probe(path, None))?.is_some();
+        let is_recent = (self.holder.now)().duration_since(*renewed) < STALE - MARGIN;
+        if is_stored && is_recent { Ok(()) } else { Err(Error::LockLost) }
     }
 }
 
@@ -211,6 +229,6 @@ impl Drop for Lock {
             let _ = renewing.join();
         }
         // A lock that stays becomes stale.
-        let _ = self.locks.store.remove(&self.current.lock().0);
+        let _ = self.locks.files.remove_path(&self.current.lock().0);
     }
 }

@@ -12,12 +12,13 @@ use rustic_core::{FileType, Id};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::keys::{Cipher, store_by_hash};
+use crate::keys::Cipher;
 use crate::lock::Locks;
 
 /// The nonce and the tag of the header, and its length.
 const TRAILER_BYTES: u32 = 16 + 16 + 4;
 const COMPRESSED: u8 = 2;
+pub(crate) const PACK_BLOBS_MAX: usize = 10_000;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct IndexFile {
@@ -40,6 +41,13 @@ pub(crate) struct BlobEntry {
     /// Only if it is compressed.
     #[serde(rename = "uncompressed_length", skip_serializing_if = "Option::is_none")]
     pub(crate) plain_length: Option<NonZeroU32>,
+}
+
+impl BlobEntry {
+    /// Its bytes, if its pack is long enough.
+    pub(crate) fn within<'a>(&self, pack: &'a [u8]) -> Option<&'a [u8]> {
+        pack.get(self.offset as usize..)?.get(..self.length as usize)
+    }
 }
 
 impl PackEntry {
@@ -115,7 +123,7 @@ impl OpenPack {
         let header = to.cipher.seal(&header);
         self.bytes.extend_from_slice(&header);
         self.bytes.extend((header.len() as u32).to_le_bytes());
-        Ok(PackEntry { id: store_by_hash(&*to.store, FileType::Pack, self.bytes)?, blobs: self.blobs })
+        Ok(PackEntry { id: to.files.store(FileType::Pack, self.bytes)?, blobs: self.blobs })
     }
 }
 

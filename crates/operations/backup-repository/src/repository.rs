@@ -1,20 +1,22 @@
 //! Opens a repository, and reads its snapshots and blobs.
 
 use std::cell::RefCell;
-use std::collections::HashSet;
-use std::io;
+use std::collections::{BTreeSet, HashSet};
+use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use pariter::IteratorExt;
 use rustic_core::repofile::{BlobType, Chunker, SnapshotFile, Tree};
 use rustic_core::{
-    ConfigOptions, Credentials, FileType, Id, KeyOptions, OpenStatus, ReadBackend, RepairIndexOptions,
-    RepositoryBackends, RepositoryOptions,
+    ConfigOptions, Credentials, FileType, Id, KeyOptions, OpenStatus, RepositoryBackends, RepositoryOptions,
 };
 use serde::de::DeserializeOwned;
 
-use crate::backend::{self, Backend};
+use crate::backend::Backend;
+use crate::catalog::{self, PART_OF_TAG};
+use crate::damage;
 use crate::error::Error;
+use crate::files::{self, Files};
 use crate::index::{Index, Location};
 use crate::keys::{self, Cipher};
 use crate::lock::{Holder, Lock, LockOwner, Locks};
@@ -47,7 +49,7 @@ pub enum Access {
 
 /// An open repository.
 pub struct Repository {
-    pub(crate) backend: Arc<Backend>,
+    pub(crate) files: Arc<Files>,
     pub(crate) open: rustic_core::Repository<OpenStatus>,
     /// As of the last [load](Self::load).
     pub(crate) snapshots: Vec<SnapshotFile>,
@@ -56,6 +58,8 @@ pub struct Repository {
     pub(crate) index: Index,
     /// The files of snapshots that cannot be decoded.
     pub(crate) unreadable_snapshots: Vec<Id>,
+    /// The path of a snapshot that the store does not return.
+    unavailable_snapshot: Option<String>,
     /// The packs in which a blob could not be decoded.
     pub(crate) suspects: parking_lot::Mutex<HashSet<Id>>,
     pub(crate) access: Access,
@@ -63,6 +67,14 @@ pub struct Repository {
     pub is_new: bool,
     /// The exclusive lock despite which it was opened for reading.
     pub ignored_lock: Option<LockOwner>,
+}
+
+/// The files that [`Repository::read_files`] could not pass on.
+#[derive(Default)]
+pub(crate) struct Unread {
+    pub(crate) damaged: Vec<Id>,
+    /// The path of one that the store does not return.
+    pub(crate) unavailable: Option<String>,
 }
 
 impl Repository {
@@ -82,13 +94,20 @@ impl Repository {
             repository.index_leftovers()?;
         }
         if access == Access::Read {
+            // No failure of a lock blocks a restore, or delays it for long.
+            let store =
+                repository.files.store.without_waiting().unwrap_or_else(|| repository.files.store.clone());
+            let (cipher, holder) = (Cipher::of(&repository.open.key()), locks.holder.clone());
+            let locks = Arc::new(Locks { files: Arc::new(Files::new(store)), cipher, holder });
             repository.lock = locks.announce(false).ok();
-            match locks.check(false, "") {
-                Err(Error::Locked(owner)) => repository.ignored_lock = Some(owner),
-                checked => drop(checked?),
+            if let Err(Error::Locked(owner)) = locks.check(false, "") {
+                repository.ignored_lock = Some(owner);
             }
         } else {
             repository.lock = Some(locks.acquire(access == Access::Exclusive)?);
+        }
+        if access == Access::Exclusive && repository.files.store.is_remote() {
+            repository.files.await_marker(repository.files.mark(FileType::Snapshot)?, true)?;
         }
         repository.load()?;
         Ok(repository)
@@ -112,30 +131,33 @@ impl Repository {
         access: Access,
         holder: Holder,
     ) -> Result<Self, Error> {
-        let backend = Arc::new(Backend::new(store.clone()));
-        let closed = closed(&backend)?;
-        let is_new = backend.outcome(closed.config_id())?.is_none();
+        let files = Arc::new(Files::new(store.clone()));
+        let backend = Arc::new(Backend::read(files.clone())?);
+        let (closed, is_new) = (closed(&backend)?, backend.is_new());
         let open = match (is_new, access) {
             (false, _) => match closed.open(&Credentials::password(passphrase)) {
-                Err(error) if error.is_incorrect_password() && !backend.has_failed() => {
-                    return Err(match backend.outcome(backend.list(FileType::Key))?.is_empty() {
-                        true => Error::Damaged("it has no intact file in keys/".to_owned()),
-                        false => Error::WrongPassphrase(store.location()),
+                Err(error) if error.is_incorrect_password() => {
+                    return Err(match (backend.key_failure.lock().take(), backend.keys.is_empty()) {
+                        (Some(failure), _) => failure,
+                        (None, true) => Error::Damaged("it has no intact file in keys/".to_owned()),
+                        (None, false) => Error::WrongPassphrase(store.location()),
                     });
                 }
                 opened => backend.outcome(opened)?,
             },
-            (true, Access::Create) => create(closed, &backend, passphrase)?,
+            (true, _) if has_backups(&files)? => return Err(Error::Incomplete(store.location())),
+            (true, Access::Create) => create(closed, &backend, &files, passphrase)?,
             (true, _) => return Err(Error::Missing(store.location())),
         };
         Ok(Self {
-            locks: Arc::new(Locks { store, cipher: Cipher::of(&open.key()), holder }),
-            backend,
+            locks: Arc::new(Locks { files: files.clone(), cipher: Cipher::of(&open.key()), holder }),
+            files,
             open,
             snapshots: Vec::new(),
             lock: None,
             index: Index::default(),
             unreadable_snapshots: Vec::new(),
+            unavailable_snapshot: None,
             suspects: Default::default(),
             access,
             is_new,
@@ -146,12 +168,13 @@ impl Repository {
     /// A backup was killed. With its packs in the index, their data is not uploaded again.
     fn index_leftovers(&mut self) -> Result<(), Error> {
         let _exclusive = match self.locks.acquire(true) {
-            Err(Error::Locked(_)) => return Ok(()),
+            Err(Error::Locked(_) | Error::UnreadableLock(_) | Error::StaleListing(_)) => return Ok(()),
             lock => lock?,
         };
-        // The entries of lost packs stay, since they show that backups may be damaged.
-        if !Index::read(self)?.has_losses() {
-            self.backend.outcome(self.open.repair_index(&RepairIndexOptions::default(), false))?;
+        self.index = Index::read(self)?;
+        let packs = self.unindexed()?;
+        if !packs.is_empty() {
+            self.store_index(packs)?;
         }
         Ok(())
     }
@@ -172,61 +195,99 @@ impl Repository {
         Ok(())
     }
 
-    pub(crate) fn load_snapshots(&mut self) -> Result<(), Error> {
-        let mut snapshots = Vec::new();
-        self.unreadable_snapshots =
-            self.read_files(FileType::Snapshot, &mut |id, mut snapshot: SnapshotFile| {
-                snapshot.id = id.into();
-                snapshots.push(snapshot);
-            })?;
+    fn load_snapshots(&mut self) -> Result<(), Error> {
+        let mut wanted: BTreeSet<Id> = self.files.list(FileType::Snapshot)?.into_keys().collect();
+        // One stale listing must not hide a backup.
+        if self.files.store.is_remote() {
+            wanted.extend(self.files.list(FileType::Snapshot)?.into_keys());
+        }
+        let (mut snapshots, mut asked, mut all_unread) = (Vec::new(), BTreeSet::new(), Unread::default());
+        while !wanted.is_empty() {
+            asked.extend(wanted.iter().copied());
+            let unread =
+                self.read_files(FileType::Snapshot, wanted, &mut |id, mut snapshot: SnapshotFile| {
+                    snapshot.id = id.into();
+                    snapshots.push(snapshot);
+                })?;
+            all_unread.damaged.extend(unread.damaged);
+            all_unread.unavailable = all_unread.unavailable.or(unread.unavailable);
+            let named =
+                catalog::leftovers(&snapshots).filter_map(|own| catalog::tag(own, PART_OF_TAG)?.parse().ok());
+            wanted = named.filter(|id| !asked.contains(id)).collect();
+        }
         snapshots.sort_by_key(|snapshot| snapshot.time.timestamp());
-        self.snapshots = snapshots;
+        (self.snapshots, self.unreadable_snapshots, self.unavailable_snapshot) =
+            (snapshots, all_unread.damaged, all_unread.unavailable);
         Ok(())
     }
 
-    pub(crate) fn list(&self, kind: FileType) -> Result<Vec<(Id, u32)>, Error> {
-        self.backend.outcome(self.backend.list_with_size(kind))
+    /// Fails if there may be a newer backup than the last of the [backups](Self::backups).
+    ///
+    /// # Errors
+    /// A snapshot cannot be read, or the listing is not current.
+    pub fn require_newest(&mut self) -> Result<(), Error> {
+        let store = self.files.store.without_waiting().unwrap_or_else(|| self.files.store.clone());
+        // A restore needs no write access.
+        if let Some(Ok(marker)) = store.is_remote().then(|| Files::new(store).mark(FileType::Snapshot)) {
+            let is_new = |id: &Id| self.snapshots.iter().all(|known| *known.id != *id);
+            if self.files.await_marker(marker, false)?.iter().any(is_new) {
+                self.load()?;
+            }
+        }
+        self.require_all_snapshots()
     }
 
-    /// A file, unless it is gone.
-    pub(crate) fn read_file(&self, kind: FileType, id: &Id) -> Result<Option<bytes::Bytes>, Error> {
-        let path = backend::path(kind, id);
-        match self.backend.store.read(&path, None) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            read => read.map(Some).map_err(Error::store("read", &path)),
+    /// Fails if a snapshot could not be read, since the [backups](Self::backups) may then lack one.
+    ///
+    /// # Errors
+    /// The store does not return a snapshot, or one is damaged.
+    pub fn require_all_snapshots(&self) -> Result<(), Error> {
+        match (&self.unavailable_snapshot, self.unreadable_snapshots.first()) {
+            (Some(path), _) => Err(Error::Unavailable(path.clone())),
+            (None, Some(id)) => {
+                Err(Error::Damaged(format!("{} cannot be decoded", files::path(FileType::Snapshot, id))))
+            }
+            (None, None) => Ok(()),
         }
     }
 
-    /// Passes each snapshot or index to `each`, and returns those that are damaged.
+    /// Fails unless the store has returned each snapshot and index file that it lists.
+    pub(crate) fn require_available(&self) -> Result<(), Error> {
+        let path = self.unavailable_snapshot.as_ref().or(self.index.unavailable.as_ref());
+        path.map_or(Ok(()), |path| Err(Error::Unavailable(path.clone())))
+    }
+
+    /// Passes each of these snapshots or index files to `each`, unless it is gone.
     pub(crate) fn read_files<T: DeserializeOwned + Send>(
         &self,
         kind: FileType,
+        ids: BTreeSet<Id>,
         each: &mut dyn FnMut(Id, T),
-    ) -> Result<Vec<Id>, Error> {
-        let (files, mut damaged) = (self.list(kind)?, Vec::new());
+    ) -> Result<Unread, Error> {
+        let mut unread = Unread::default();
         std::thread::scope(|scope| {
-            let read = |(id, _): (Id, u32)| {
-                let sealed = self.read_file(kind, &id)?;
-                Ok::<_, Error>((id, sealed.map(|sealed| self.locks.cipher.open_file::<T>(&sealed))))
-            };
-            for file in files.into_iter().parallel_map_scoped_custom(
+            let open = |sealed: bytes::Bytes| self.locks.cipher.open_file::<T>(&sealed);
+            let read = move |id: Id| (id, self.files.read(kind, &id).map(|sealed| sealed.map(open)));
+            for file in ids.into_iter().parallel_map_scoped_custom(
                 scope,
                 |options| options.threads(self.threads()),
                 read,
             ) {
-                match file? {
-                    (id, Some(Some(content))) => each(id, content),
-                    (id, Some(None)) => damaged.push(id),
-                    (_, None) => {}
+                match file {
+                    (id, Ok(Some(Some(content)))) => each(id, content),
+                    (id, Ok(Some(None))) => unread.damaged.push(id),
+                    (_, Ok(None)) => {}
+                    (_, Err(Error::Unavailable(path))) => unread.unavailable = Some(path),
+                    (_, Err(error)) => return Err(error),
                 }
             }
-            Ok(damaged)
+            Ok(unread)
         })
     }
 
     /// How many reads are made at once.
     pub(crate) fn threads(&self) -> usize {
-        match self.backend.store.is_remote() {
+        match self.files.store.is_remote() {
             true => REMOTE_THREADS,
             false => std::thread::available_parallelism().map_or(1, usize::from).min(REMOTE_THREADS),
         }
@@ -242,22 +303,33 @@ impl Repository {
 
     /// The content of a blob, which has its hash.
     pub(crate) fn blob(&self, kind: BlobType, id: &Id) -> Result<Vec<u8>, Error> {
-        thread_local!(static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default());
         let damaged =
             |what| Error::Damaged(format!("blob {id} {what}: run `isopod backup check --read-data`"));
         let Location { pack, offset, length, plain_length } =
             self.locate(kind, id)?.ok_or_else(|| damaged("is lost"))?;
         let pack = &self.index.packs[pack as usize].id;
-        let sealed =
-            self.backend.outcome(self.backend.read_partial(FileType::Pack, pack, false, offset, length))?;
-        let content = self.locks.cipher.open(&sealed).and_then(|plain| match plain_length {
-            Some(length) => ZSTD.with_borrow_mut(|zstd| zstd.decompress(&plain, length.get() as usize).ok()),
-            None => Some(plain),
-        });
-        content.filter(|content| keys::hash(content) == *id).ok_or_else(|| {
+        let read = || Ok::<_, Error>(self.decode(&self.files.part(pack, offset, length)?, plain_length, id));
+        let content = match read()? {
+            None if self.files.store.is_remote() => {
+                self.files.forget_windows();
+                read()?
+            }
+            content => content,
+        };
+        content.ok_or_else(|| {
             self.suspects.lock().insert(*pack);
             damaged("has the wrong content")
         })
+    }
+
+    /// The content of a sealed blob, if it has this hash.
+    pub(crate) fn decode(&self, sealed: &[u8], plain_length: Option<NonZeroU32>, id: &Id) -> Option<Vec<u8>> {
+        thread_local!(static ZSTD: RefCell<zstd::bulk::Decompressor<'static>> = RefCell::default());
+        let content = self.locks.cipher.open(sealed).and_then(|plain| match plain_length {
+            Some(length) => ZSTD.with_borrow_mut(|zstd| zstd.decompress(&plain, length.get() as usize).ok()),
+            None => Some(plain),
+        });
+        content.filter(|content| keys::hash(content) == *id)
     }
 
     pub(crate) fn tree(&self, id: &Id) -> Result<Tree, Error> {
@@ -275,22 +347,26 @@ fn closed(backend: &Arc<Backend>) -> Result<rustic_core::Repository<()>, Error> 
     backend.outcome(rustic_core::Repository::new(&options, &RepositoryBackends::new(backend.clone(), None)))
 }
 
+fn has_backups(files: &Files) -> Result<bool, Error> {
+    Ok(!files.list(FileType::Snapshot)?.is_empty() || !files.list(FileType::Index)?.is_empty())
+}
+
 fn create(
     closed: rustic_core::Repository<()>,
     backend: &Backend,
+    files: &Files,
     passphrase: &str,
 ) -> Result<rustic_core::Repository<OpenStatus>, Error> {
-    let store = &*backend.store;
-    let list = |folder| store.list(folder).map_err(Error::store("list", folder));
-    if !list("snapshots")?.is_empty() || !list("index")?.is_empty() {
-        return Err(Error::Incomplete(store.location()));
+    // The key of an interrupted attempt would open with the same passphrase, and decrypt nothing. It is kept, in case the
+    // store has hidden the rest of its repository.
+    for (id, content) in &backend.keys {
+        files.write(&format!("{}/{}", damage::FOLDER, files::path(FileType::Key, id)), content.clone())?;
+        files.remove(FileType::Key, id)?;
     }
-    // The key of an interrupted attempt would open with the same passphrase, and decrypt nothing.
-    for (name, _) in list("keys")?.iter().filter(|(name, _)| name.parse::<rustic_core::Id>().is_ok()) {
-        let path = format!("keys/{name}");
-        store.remove(&path).map_err(Error::store("remove", &path))?;
+    if let Some(failure) = backend.key_failure.lock().take() {
+        return Err(failure);
     }
-    let key = Credentials::Masterkey(keys::create(store, passphrase)?);
+    let key = Credentials::Masterkey(keys::create(files, passphrase)?);
     let mut config = ConfigOptions::default();
     config.set_datapack_size = format!("{PACK_BYTES}").parse().ok();
     config.set_datapack_growfactor = Some(PACK_GROWTH);

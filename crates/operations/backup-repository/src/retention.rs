@@ -25,13 +25,15 @@ pub struct Retention {
 impl Retention {
     /// Those of the backups, which are sorted by time, that need not be kept.
     ///
-    /// The rules are applied to the whole backups, and again to all. So a partial or damaged backup stays as long as a whole
-    /// one would, and never takes its place.
+    /// The rules are applied to all backups, to those that were made whole, and to those that still are. So a partial or
+    /// damaged backup stays as long as a whole one would, and never takes its place.
     pub fn surplus<'a>(&self, backups: &'a [Backup]) -> Vec<&'a Backup> {
         let mut scopes: BTreeMap<&Scope, Vec<&Backup>> = BTreeMap::new();
         backups.iter().rev().for_each(|backup| scopes.entry(&backup.scope).or_default().push(backup));
         let mut kept = HashSet::new();
         for mut newest_first in scopes.into_values() {
+            kept.extend(self.select(&newest_first));
+            newest_first.retain(|backup| backup.missing == backup.lost_volumes);
             kept.extend(self.select(&newest_first));
             newest_first.retain(|backup| backup.is_whole());
             kept.extend(self.select(&newest_first));

@@ -12,11 +12,11 @@ use rustic_core::repofile::{BlobType, SnapshotFile, SnapshotSummary};
 use rustic_core::{DataId, FileType};
 
 use crate::archive::{Archived, Archiver, NewBlobs, Step};
-use crate::catalog::{BACKUP_TAG, Description, OWN_TAG, TreePath};
+use crate::catalog::{BACKUP_TAG, Description, OWN_TAG, PART_OF_TAG, TreePath};
 use crate::chunks::{Boundaries, FileChunks, Stream};
 use crate::damage::Share;
 use crate::error::Error;
-use crate::keys::store_by_hash;
+use crate::keys::hash;
 use crate::repository::Repository;
 
 /// What the repository has of a tree.
@@ -65,10 +65,13 @@ impl Repository {
     pub fn baseline(&mut self, place: &TreePath, node: &str) -> Result<Baseline, Error> {
         let (baseline, is_damaged) = self.read_baseline(place, node)?;
         // The new backup would otherwise rely on the same unreadable directories.
-        if is_damaged && !self.verify(&Share::Trees)?.damaged_packs.is_empty() {
-            return Ok(self.read_baseline(place, node)?.0);
+        if !is_damaged {
+            return Ok(baseline);
         }
-        Ok(baseline)
+        match self.verify(&Share::Trees) {
+            Ok(_) | Err(Error::Unavailable(_)) => Ok(self.read_baseline(place, node)?.0),
+            Err(error) => Err(error),
+        }
     }
 
     /// Also returns whether a directory could not be read. The baseline then lacks the files from there on.
@@ -90,7 +93,7 @@ impl Repository {
                 Ok(())
             });
             match read {
-                Err(Error::Damaged(_)) => is_damaged = true,
+                Err(Error::Damaged(_) | Error::Unavailable(_)) => is_damaged = true,
                 read => read?,
             }
         }
@@ -137,7 +140,7 @@ impl Repository {
         snapshot.tags.add(OWN_TAG.to_owned());
         snapshot.paths.add(baseline.place.draft_path().display().to_string());
         let sealed = self.locks.cipher.seal_file(&snapshot, self.compression());
-        snapshot.id = store_by_hash(&*self.backend.store, FileType::Snapshot, sealed)?.into();
+        snapshot.id = self.files.store(FileType::Snapshot, sealed)?.into();
         self.snapshots.push(snapshot.clone());
         Ok(Draft { is_consistent: verdict? && archived.files == others, place: baseline.place, snapshot })
     }
@@ -183,28 +186,37 @@ impl Repository {
     pub fn publish(&mut self, description: &Description, drafts: Vec<Draft>) -> Result<(), Error> {
         assert!(drafts.iter().all(|draft| draft.is_consistent), "a backup has only consistent trees");
         let count = drafts.len().saturating_sub(1);
-        let (mut cluster, mut volumes, mut obsolete) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut cluster, mut volumes, mut obsolete) = (None, Vec::new(), Vec::new());
         for Draft { place, mut snapshot, .. } in drafts {
             obsolete
-                .extend(self.own_snapshots(&place.draft_path(), &snapshot.hostname).map(|draft| draft.id));
+                .extend(self.own_snapshots(&place.draft_path(), &snapshot.hostname).map(|draft| *draft.id));
+            snapshot.id = Default::default();
             snapshot.paths = Default::default();
             snapshot.paths.add(place.path().display().to_string());
             snapshot.time = description.time.to_zoned(TimeZone::UTC);
             snapshot.tags.add(format!("{BACKUP_TAG}{}", description.name));
             if place == TreePath::Cluster {
                 description.tags(count).for_each(|tag| snapshot.tags.add(tag));
-                cluster.push(snapshot);
+                cluster = Some(snapshot);
             } else {
                 volumes.push(snapshot);
             }
         }
         self.index.confirm(self)?;
         self.confirm_lock()?;
-        self.backend.outcome(self.open.save_snapshots(volumes))?;
-        self.backend.outcome(self.open.save_snapshots(cluster))?;
+        let seal =
+            |snapshot: SnapshotFile| (self.locks.cipher.seal_file(&snapshot, self.compression()), snapshot);
+        let cluster = seal(cluster.expect("a backup has the cluster's tree"));
+        let part_of = format!("{PART_OF_TAG}{}", hash(&cluster.0).to_hex().as_str());
+        volumes.iter_mut().for_each(|volume| volume.tags.add(part_of.clone()));
+        for (sealed, mut snapshot) in volumes.into_iter().map(seal).chain([cluster]).collect::<Vec<_>>() {
+            snapshot.id = self.files.store(FileType::Snapshot, sealed)?.into();
+            self.files.confirm(FileType::Snapshot, &snapshot.id)?;
+            self.snapshots.push(snapshot);
+        }
         // Credentials may lack the right to delete. Pruning removes drafts too.
-        let _ = self.backend.outcome(self.open.delete_snapshots(&obsolete));
-        self.load_snapshots()
+        let _ = self.remove_snapshots(&obsolete);
+        Ok(())
     }
 }
 

@@ -5,6 +5,7 @@ use std::io::{self, IoSlice, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use isopod_dir_tree::for_each_file;
@@ -22,10 +23,22 @@ pub trait Store: Send + Sync + 'static {
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes>;
     /// Stores a file, durably and either whole or not at all.
     fn write(&self, path: &str, parts: &[Bytes]) -> io::Result<()>;
+    /// Copies a file within the store. Returns false if the store cannot do that.
+    fn copy(&self, _from: &str, _to: &str) -> io::Result<bool> {
+        Ok(false)
+    }
     /// Removes a file. A missing one is not an error.
     fn remove(&self, path: &str) -> io::Result<()>;
     /// Whether each read costs a round trip, so that reading ahead pays.
     fn is_remote(&self) -> bool;
+    /// Waits for listings and reads to agree, after so many earlier pauses. Returns false if it is no use.
+    fn pause(&self, _earlier_pauses: u32) -> bool {
+        false
+    }
+    /// The same store for requests whose failure does not matter, if this one would wait for an outage to end.
+    fn without_waiting(&self) -> Option<Arc<dyn Store>> {
+        None
+    }
     /// Removes what interrupted writes have left. Nobody else is writing.
     fn remove_leftovers(&self) -> io::Result<()> {
         Ok(())

@@ -76,6 +76,15 @@ fn clones_and_snapshots_have_the_files_of_their_moment_on_any_node() -> Result<(
     }
     it.verify("shop/db-0", &files)?;
 
+    for (name, source) in [("tiny-clone", &of_claim), ("tiny-restore", &of_snapshot)] {
+        it.start("shop", name, &it.server, |spec| {
+            let claim = &mut spec["volumeClaimTemplates"][0]["spec"];
+            (claim["dataSource"], claim["resources"]["requests"]["storage"]) = (source.clone(), "1Ki".into());
+        })?;
+        let events = format!("get events -n shop --field-selector involvedObject.name=data-{name}-0");
+        await_text(&it, &events, "requests less than the 1Gi of its source")?;
+    }
+
     // Another namespace does not get the files by naming their content.
     let content = it.kubectl("get volumesnapshotcontents -o jsonpath={.items[0].metadata.name}")?;
     start("other", "thief", &it.server, &of_snapshot)?;

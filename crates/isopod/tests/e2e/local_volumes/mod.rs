@@ -2,6 +2,7 @@
 
 mod backups;
 mod copies;
+mod disks;
 mod freezing;
 mod moves;
 mod restores;
@@ -137,6 +138,6 @@ fn directories(data_dir: &std::path::Path) -> Vec<String> {
     let entries = std::fs::read_dir(data_dir.join("kubelet/local-volumes")).into_iter().flatten().flatten();
     entries
         .map(|entry| entry.file_name().to_string_lossy().into_owned())
-        .filter(|name| name != ".staging")
+        .filter(|name| name != ".staging" && name != ".isopod-disk")
         .collect()
 }

@@ -52,6 +52,7 @@ fn a_scheduled_backup_finds_a_flipped_bit_and_status_fails_until_the_damaged_bac
     fs::remove_dir_all(it.path("repository/snapshots"))?;
     it.refuses("backup check", "is gone from the repository")?;
     it.refuses("status --timeout-seconds 20", "is gone from the repository")?;
+    it.refuses("backup prune --keep 100", "no space was freed")?;
     it.must("backup check")?;
 
     fs::rename(it.path("repository"), it.path("unmounted"))?;

@@ -114,7 +114,7 @@ fn target<'a>(
             || manifest.skipped.iter().any(|skipped| skipped.has_files && skipped.claim == volume.label()));
     ensure!(
         saved.is_some() || starts_empty,
-        "backup {} does not have its files: choose an earlier backup from `isopod backup list`",
+        "backup {} does not have its files: if `isopod backup list` shows it as DAMAGED, run `isopod backup check`; otherwise choose an earlier backup",
         backup.name
     );
     Ok(Some(Target { volume, saved, has_directory }))

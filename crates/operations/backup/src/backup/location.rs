@@ -128,10 +128,10 @@ impl Location {
         if repository.is_new {
             println!("created a repository at {}", self.place);
         }
-        if repository.unreadable_snapshots() > 0 && access != Access::Exclusive {
-            eprintln!(
-                "warning: the repository has snapshots that cannot be read, so a backup is partial or not listed"
-            );
+        if let Err(error) = repository.require_all_snapshots()
+            && access != Access::Exclusive
+        {
+            eprintln!("warning: a backup may be partial or not listed: {error}");
         }
         if let Some(owner) = &repository.ignored_lock {
             eprintln!(

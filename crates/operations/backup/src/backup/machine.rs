@@ -80,6 +80,8 @@ pub(super) fn restore(
         .iter()
         .any(is_rotated)
         .then(|| format!("warning: the CAs were rotated after this backup: {REVIVED_CAS}"));
+    // The volumes that are there must be seen, since a continued restore takes each directory for its own.
+    isopod_host::disk::Disk::of(&root).require()?;
     if flags.dry_run {
         ensure!(
             flags.overwrite || is_continued || !data_dir.join("etcd").exists(),

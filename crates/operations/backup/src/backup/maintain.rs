@@ -170,11 +170,14 @@ fn remove(
     location: &Location,
     data_dir: &Path,
 ) -> Result<()> {
-    repository.forget(removed)?;
+    record::require_newest(data_dir, location, &repository.listed_backups())
+        .context("nothing was removed")?;
+    repository.forget(removed).context("failed to remove the backups")?;
     removed.iter().for_each(|backup| println!("deleted {}", backup.name));
     record::if_running(data_dir, &|record| {
         record.runs.retain(|run| removed.iter().all(|backup| backup.name != run.name))
     });
+    record::require_none_missed(data_dir, location).context("no space was freed")?;
     let freed = repository.prune();
     let damaged = match &freed {
         Ok(_) => Some(Vec::new()),

@@ -23,7 +23,7 @@ use super::recreate::{self, Prepared, Recreation, Tally, volume_name};
 use super::restore::Flags;
 use super::upload;
 use crate::cluster::{self, Cluster, Volume};
-use crate::objects::{self, Line, collection, get, request};
+use crate::objects::{self, Line, collection, get, header, request};
 use crate::sanitize;
 use crate::wait;
 use crate::workloads::future_pods;
@@ -40,6 +40,31 @@ pub(super) struct Restore<'a> {
     /// The namespace in the backup, and the one that is written.
     pub(super) old: &'a str,
     pub(super) new: &'a str,
+}
+
+/// The first of the backups that has the namespace. A single one is not read.
+pub(super) fn newest_with<'a>(
+    repository: &Repository,
+    backups: &[&'a Backup],
+    name: &str,
+) -> Result<&'a Backup> {
+    if let [only] = backups {
+        return Ok(only);
+    }
+    for backup in backups {
+        let failed =
+            || format!("failed to read backup {}; to restore an earlier one, pass its name", backup.name);
+        let objects = repository.file(&backup.cluster, OBJECTS).with_context(failed)?;
+        // One that was being deleted has lost objects already.
+        if objects::read(&objects, name)
+            .with_context(failed)?
+            .0
+            .is_some_and(|own| !own.metadata().is_deleting())
+        {
+            return Ok(backup);
+        }
+    }
+    Ok(backups[0])
 }
 
 impl Restore<'_> {
@@ -186,10 +211,23 @@ impl Restore<'_> {
     }
 
     fn list_missing(&self, all: &[Prepared<'_>]) -> Result<()> {
-        let mut kept = 0;
+        let (api, mut kept, mut refused, mut is_served) = (&self.cluster.api, 0, 0, HashMap::new());
         for prepared in all {
-            match get(&self.cluster.api, &prepared.path())? {
+            let collection = prepared.collection();
+            if !is_served.contains_key(&collection) {
+                is_served.insert(collection.clone(), get(api, &format!("{collection}?limit=1"))?.is_some());
+            }
+            match get(api, &prepared.path())? {
                 Some(_) => kept += 1,
+                None if !is_served[&collection] => {
+                    let (resource, version) =
+                        (&prepared.line.resource, header(&prepared.object).api_version());
+                    eprintln!(
+                        "would fail to create {}: the cluster has no {resource} in {version}",
+                        prepared.label()
+                    );
+                    refused += 1;
+                }
                 None => println!("would create {}", prepared.label()),
             }
         }
@@ -197,8 +235,9 @@ impl Restore<'_> {
             "would restore {} to namespace {}: create {} objects, keep {kept} that exist",
             self.backup.name,
             self.new,
-            all.len() - kept
+            all.len() - kept - refused
         );
+        ensure!(refused == 0, "{refused} objects would be refused: install their CRDs first");
         Ok(())
     }
 

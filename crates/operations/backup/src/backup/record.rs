@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
 use isopod_api::keys::{BACKUP_ERROR, LAST_BACKUP};
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{ConfigMap, PersistentVolume};
@@ -24,6 +24,8 @@ use crate::wait;
 
 /// Other servers may write at the same time.
 pub(super) const TRIES: usize = 5;
+/// The end of the fault about a backup that the storage no longer lists.
+const GONE: &str = "is gone from the repository";
 
 pub(super) async fn read(api: &kube::Client) -> Result<Record> {
     let map = Api::<ConfigMap>::namespaced(api.clone(), NAMESPACE).get_opt(CONFIG_MAP).await;
@@ -80,9 +82,36 @@ pub(super) fn note_vanished(record: &mut Record, repository: &str, backups: &[Ba
     };
     let runs = record.runs.iter_mut().filter(|run| run.repository == repository && run.error.is_none());
     // All at once, or each check would report the next older one.
-    let note =
-        |run: &mut Run| run.error.insert(format!("backup {} is gone from the repository", run.name)).clone();
+    let note = |run: &mut Run| run.error.insert(format!("backup {} {GONE}", run.name)).clone();
     Vec::from_iter(runs.take_while(|run| is_gone(run)).map(note)).into_iter().next()
+}
+
+/// The record, which is empty if no server runs here.
+fn read_if_running(data_dir: &Path) -> Record {
+    if Process::running_server(data_dir).is_err() {
+        return Record::default();
+    }
+    // A cluster that does not answer may be the reason for the command.
+    wait(in_time(async { read(&admin_client(data_dir).await?).await })).unwrap_or_default()
+}
+
+fn refuse_hidden(fault: Option<String>) -> Result<()> {
+    let Some(fault) = fault else { return Ok(()) };
+    bail!(
+        "{fault}, or not listed: wait until `isopod backup list` shows it, and then run `isopod backup check`; a check \
+         without it gives its data up"
+    )
+}
+
+/// Fails if a server runs here, and has recorded a newer backup in the repository than these.
+pub(super) fn require_newest(data_dir: &Path, location: &Location, backups: &[Backup]) -> Result<()> {
+    refuse_hidden(note_vanished(&mut read_if_running(data_dir), &location.place.to_string(), backups))
+}
+
+/// Fails if a backup has been missed since the last check that passed. Its data would look unused.
+pub(super) fn require_none_missed(data_dir: &Path, location: &Location) -> Result<()> {
+    let health = read_if_running(data_dir).repositories.remove(&location.place.to_string());
+    refuse_hidden(health.and_then(|health| health.check_error).filter(|fault| fault.ends_with(GONE)))
 }
 
 /// Records what a command has found out about a repository, if a server runs here.

@@ -3,7 +3,7 @@
 //! A create makes its sender the manager of all fields, so the saved managers are patched in afterwards. Until then an
 //! object has the manager [`MANAGER`], by which an interrupted restore knows what it has yet to finish.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
@@ -46,7 +46,7 @@ impl Prepared<'_> {
         format!("{} {}", header(&self.object).kind(), self.name().escape_debug())
     }
 
-    fn collection(&self) -> String {
+    pub(super) fn collection(&self) -> String {
         collection(
             header(&self.object).api_version(),
             self.object.metadata().field(ObjectMeta::NAMESPACE).get(),
@@ -135,8 +135,10 @@ impl Recreation<'_> {
                     .set(PersistentVolumeClaimSpec::VOLUME_NAME, volume);
             }
         }
+        // Objects of an earlier run from a backup without managers, which are marked for good.
+        let mut unmanaged = Vec::new();
         let (mut quotas, mut claims) = (Vec::<&Prepared<'_>>::new(), Vec::<&Prepared<'_>>::new());
-        let mut recent_hosts = Vec::new();
+        let (mut recent_hosts, mut refused, mut created) = (Vec::new(), HashSet::new(), HashSet::new());
         for prepared in &*all {
             if sanitize::kind(prepared.line) == ("", "limitranges") {
                 // A claim that is older than a limit could no longer be bound.
@@ -173,17 +175,20 @@ impl Recreation<'_> {
                 Err(error) => {
                     eprintln!("failed to create {}: {}", prepared.label(), format_error(&error.into()));
                     tally.refused += 1;
+                    refused.insert(prepared.line.object.metadata().uid());
                     continue;
                 }
             };
             let saved = prepared.line.object.metadata();
             uids.insert(saved.uid(), object.metadata().uid().to_owned());
             *if is_created { &mut tally.created } else { &mut tally.kept } += 1;
+            created.extend(is_created.then_some(saved.uid()));
             let has_managers = !saved.managed_fields().is_empty();
-            if is_created
-                || has_managers
-                    && object.metadata().managed_fields().iter().any(|entry| entry.manager() == MANAGER)
-            {
+            let is_marked = object.metadata().managed_fields().iter().any(|entry| entry.manager() == MANAGER);
+            if is_marked && !is_created && !has_managers {
+                unmanaged.push(prepared);
+            }
+            if is_created || has_managers && is_marked {
                 let has_limits = !ResourceQuota::of(&prepared.object).spec().hard().is_empty();
                 quotas.extend(
                     (has_limits && sanitize::kind(prepared.line) == ("", "resourcequotas"))
@@ -196,8 +201,16 @@ impl Recreation<'_> {
                 }
             }
         }
-        for prepared in unfinished {
-            self.finish(prepared, &uids)?;
+        let has_owner = |prepared: &Prepared<'_>, uids: &HashSet<&str>| {
+            prepared.line.object.metadata().owner_references().iter().any(|owner| uids.contains(owner.uid()))
+        };
+        unmanaged.retain(|prepared| has_owner(prepared, &created));
+        for prepared in unfinished.into_iter().chain(unmanaged) {
+            match has_owner(prepared, &refused) {
+                // It stays marked for the run that creates that owner.
+                true => self.set_owners(prepared, &uids)?,
+                false => self.finish(prepared, &uids)?,
+            }
         }
         Ok(tally)
     }
@@ -292,7 +305,7 @@ impl Recreation<'_> {
         Ok(())
     }
 
-    fn finish(&self, prepared: &Prepared<'_>, uids: &HashMap<&str, String>) -> Result<()> {
+    fn set_owners(&self, prepared: &Prepared<'_>, uids: &HashMap<&str, String>) -> Result<()> {
         let (path, saved) = (prepared.path(), &prepared.line.object);
         let renewed =
             |owner: &OwnerReference| Some(owner.clone().with(OwnerReference::UID, uids.get(owner.uid())?));
@@ -300,6 +313,12 @@ impl Recreation<'_> {
         if !owners.is_empty() {
             patch(self.api, &path, &json!({"metadata": {"ownerReferences": owners}}))?;
         }
+        Ok(())
+    }
+
+    fn finish(&self, prepared: &Prepared<'_>, uids: &HashMap<&str, String>) -> Result<()> {
+        let (path, saved) = (prepared.path(), &prepared.line.object);
+        self.set_owners(prepared, uids)?;
         let status = StatefulSet::of(saved).status();
         let current = status.current_revision();
         if sanitize::kind(prepared.line) == ("apps", "statefulsets")

@@ -19,6 +19,7 @@ pub(super) fn save(api: &kube::Client, server: &str, data_dir: &Path, files: &Pa
         );
     }
     let root = data_dir.join(DIRECTORY);
+    isopod_registry::require_disk(&root).context("failed to save the registry")?;
     if !root.exists() {
         return Ok(());
     }
@@ -28,6 +29,9 @@ pub(super) fn save(api: &kube::Client, server: &str, data_dir: &Path, files: &Pa
 /// Fails if [`restore`] would replace a registry that it may not.
 pub(super) fn require_room(files: &Path, data_dir: &Path, overwrites: bool) -> Result<()> {
     let root = data_dir.join(DIRECTORY);
+    if files.join(DIRECTORY).exists() {
+        isopod_registry::require_disk(&root)?;
+    }
     ensure!(
         overwrites || !files.join(DIRECTORY).exists() || !root.exists(),
         "{} exists: pass --overwrite to move it aside",
@@ -46,6 +50,7 @@ pub(super) fn restore(files: &Path, data_dir: &Path) -> Result<()> {
         let aside =
             root.with_extension(format!("before-restore-{}", crate::now().strftime("%Y%m%dT%H%M%S%3fZ")));
         fs::rename(&root, &aside).with_context(|| format!("failed to move {} aside", root.display()))?;
+        isopod_host::disk::Disk::of(&root).forget().context("failed to forget the registry's disk")?;
         println!("the previous registry was moved to {}", aside.display());
     }
     let moved = fs::rename(&saved, &root).and_then(|()| File::open(data_dir)?.sync_all());

@@ -73,6 +73,12 @@ pub(super) fn run(flags: &Flags, data_dir: &Path) -> Result<()> {
     };
     let location = flags.repository.location(data_dir)?;
     let mut repository = location.open(Access::Read)?;
+    if flags.selection.is_latest() {
+        let newest = repository.require_newest().map_err(anyhow::Error::from);
+        newest.and_then(|()| record::require_newest(data_dir, &location, &repository.listed_backups())).context(
+            "the newest backup may be hidden; to restore one that `isopod backup list` shows, pass its name",
+        )?;
+    }
     let (backups, own) = (repository.backups()?, cluster.as_ref().map(Cluster::id).transpose()?);
     let claims: Vec<String> =
         flags.claim.iter().map(|claim| crate::claim_label(claim, flags.namespace.as_deref())).collect();
@@ -82,7 +88,16 @@ pub(super) fn run(flags: &Flags, data_dir: &Path) -> Result<()> {
             claims => claims.iter().all(|claim| claim.split('/').next() == Some(only)),
         })
     };
-    let backup = flags.selection.find(&backups, &covers, own.as_deref())?;
+    let candidates = flags.selection.find(&backups, &covers, own.as_deref())?;
+    let backup = match flags.namespace.as_deref().filter(|_| !only_volumes) {
+        Some(name) => namespace::newest_with(&repository, &candidates, name)?,
+        None => candidates[0],
+    };
+    if backup.name != candidates[0].name {
+        println!("the newest backup that has this namespace is {}, of {:.0}", backup.name, backup.time);
+    } else if flags.selection.is_latest() {
+        println!("the newest backup is {}, of {:.0}", backup.name, backup.time);
+    }
     let restored = match (&cluster, flags.namespace.as_deref()) {
         (None, _) => machine::restore(&repository, backup, &backups, flags, data_dir),
         (Some(cluster), Some(old)) if !only_volumes => {

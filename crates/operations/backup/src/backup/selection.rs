@@ -32,19 +32,24 @@ pub(super) fn cluster_label(backup: &Backup, all: &[Backup]) -> String {
 }
 
 impl Selection {
-    /// The backup of this name, or the newest that `is_suitable`. `own` is the ID of the running cluster.
+    pub(super) fn is_latest(&self) -> bool {
+        self.backup == LATEST
+    }
+
+    /// The backup of this name, or those that are suitable, the newest first; at least one. `own` is the ID of the running
+    /// cluster.
     pub(super) fn find<'a>(
         &self,
         backups: &'a [Backup],
         is_suitable: &dyn Fn(&Backup) -> bool,
         own: Option<&str>,
-    ) -> Result<&'a Backup> {
-        let mut candidates: Vec<&Backup> = backups.iter().collect();
+    ) -> Result<Vec<&'a Backup>> {
+        let mut candidates: Vec<&Backup> = backups.iter().rev().collect();
         if let Some(name) = &self.cluster {
             candidates.retain(|backup| cluster_label(backup, backups) == *name);
             ensure!(!candidates.is_empty(), "--cluster: the repository has no backup of a cluster {name:?}");
         }
-        if self.backup != LATEST {
+        if !self.is_latest() {
             let name = &self.backup;
             let backup = candidates.into_iter().find(|backup| backup.name == *name);
             let backup = backup.with_context(|| format!("the repository has no backup {name:?}"))?;
@@ -53,7 +58,7 @@ impl Selection {
                 is_suitable(backup),
                 "backup {name} has only the namespace {only}: pass --namespace {only}"
             );
-            return Ok(backup);
+            return Ok(vec![backup]);
         }
         candidates.retain(|backup| is_suitable(backup));
         let is_own = |backup: &&Backup| Some(backup.scope.cluster.as_str()) == own;
@@ -67,6 +72,7 @@ impl Selection {
             "the repository has backups of several clusters ({}): name one with --cluster",
             list(&Vec::from_iter(clusters))
         );
-        candidates.pop().context("the repository has no matching backup: see `isopod backup list`")
+        ensure!(!candidates.is_empty(), "the repository has no matching backup: see `isopod backup list`");
+        Ok(candidates)
     }
 }

@@ -103,7 +103,7 @@ fn claims(backup: &Backup, manifest: &Manifest) -> Vec<ClaimRow> {
 pub(super) fn describe(flags: &DescribeFlags, data_dir: &Path) -> Result<()> {
     let repository = flags.list.repository.location(data_dir)?.open(Access::Read)?;
     let backups = repository.backups()?;
-    let backup = flags.selection.find(&backups, &|_| true, None)?;
+    let backup = flags.selection.find(&backups, &|_| true, None)?[0];
     let manifest = Manifest::read(&repository, backup)?;
     let rows = claims(backup, &manifest);
     if flags.list.output == Output::Json {

@@ -138,6 +138,7 @@ pub(super) fn set(flags: &Flags, data_dir: &Path) -> Result<()> {
         let location =
             own.map_or_else(|| flags.repository.location(data_dir), |own| Ok(own.location.clone()))?;
         require_repository(&location, flags.repository != RepositoryFlags::default())?;
+        location.place.expiry_warning().inspect(|warning| eprintln!("warning: {warning}"));
         let has_periods = Retention { last: 0, ..flags.retention.retention() } != Retention::default();
         let keep = flags.retention.keep.map_or(DEFAULT_KEEP, |count| count as usize);
         // A change of the time must not prune what the rules have kept.

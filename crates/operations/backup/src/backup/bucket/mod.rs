@@ -2,30 +2,38 @@
 
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use isopod_api::error_chain::with_causes;
 use isopod_backup_repository::Store;
+use isopod_installation::process::pause;
 use isopod_store_snapshot::s3;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 /// How long requests are repeated. The repository's lock outlasts that.
-const OUTAGE_MAX: Duration = Duration::from_secs(15 * 60);
-const PAUSE: Duration = Duration::from_secs(5);
+const OUTAGE_SECONDS_MAX: u32 = 15 * 60;
+const PAUSE_SECONDS: u32 = 5;
+/// The pauses until listings and reads agree begin with half a second, and double.
+const SETTLING_PAUSES: u32 = 4;
+/// Limit on a request whose failure does not matter.
+const OPTIONAL_REQUEST_MAX: Duration = Duration::from_secs(10);
 
 pub(super) struct Bucket {
-    client: s3::Client,
+    client: Arc<s3::Client>,
     name: String,
     runtime: Handle,
-    outage: Outage,
+    /// `None` if nothing is waited for.
+    outage: Option<Outage>,
 }
 
-#[derive(Default)]
 struct Outage {
+    /// The length of a second, which tests shorten.
+    second: Duration,
     /// Until the bucket has responded, now or to an earlier command, its address may be mistyped.
     is_reachable: AtomicBool,
     /// All requests share it, so that a command that gives up does so once.
@@ -33,6 +41,10 @@ struct Outage {
 }
 
 impl Outage {
+    fn new(second: Duration, is_reachable: bool) -> Self {
+        Self { second, is_reachable: is_reachable.into(), since: Mutex::default() }
+    }
+
     async fn outlast<T>(&self, request: impl AsyncFn() -> Result<T, s3::Error>) -> Result<T, s3::Error> {
         loop {
             let error = match request().await {
@@ -51,10 +63,10 @@ impl Outage {
                 );
                 Instant::now()
             });
-            if since.elapsed() > OUTAGE_MAX {
+            if since.elapsed() > self.second * OUTAGE_SECONDS_MAX {
                 return Err(error);
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(self.second * PAUSE_SECONDS).await;
         }
     }
 }
@@ -62,19 +74,26 @@ impl Outage {
 impl Bucket {
     /// `was_used` says that the cluster has reached the bucket before.
     pub(super) fn new(location: &s3::Location, was_used: bool) -> anyhow::Result<Self> {
-        let outage = Outage { is_reachable: was_used.into(), ..Outage::default() };
+        Self::with_second(location, was_used, Duration::from_secs(1))
+    }
+
+    fn with_second(location: &s3::Location, was_used: bool, second: Duration) -> anyhow::Result<Self> {
         Ok(Self {
-            client: s3::Client::new(location)?,
+            client: Arc::new(s3::Client::new(location)?.with_second(second)),
             name: location.to_string(),
             runtime: Handle::current(),
-            outage,
+            outage: Some(Outage::new(second, was_used)),
         })
     }
 
     fn wait<T>(&self, request: impl AsyncFn() -> Result<T, s3::Error>) -> io::Result<T> {
-        self.runtime
-            .block_on(self.outage.outlast(request))
-            .map_err(|error| io::Error::other(with_causes(&error)))
+        let result = self.runtime.block_on(async {
+            match &self.outage {
+                Some(outage) => Ok(outage.outlast(request).await),
+                None => tokio::time::timeout(OPTIONAL_REQUEST_MAX, request()).await,
+            }
+        });
+        result?.map_err(|error| io::Error::other(with_causes(&error)))
     }
 }
 
@@ -101,6 +120,10 @@ impl Store for Bucket {
         self.wait(async || self.client.write(path, body.clone()).await)
     }
 
+    fn copy(&self, from: &str, to: &str) -> io::Result<bool> {
+        self.wait(async || self.client.copy(from, to).await)
+    }
+
     fn remove(&self, path: &str) -> io::Result<()> {
         self.wait(async || self.client.remove(path).await)
     }
@@ -108,7 +131,20 @@ impl Store for Bucket {
     fn is_remote(&self) -> bool {
         true
     }
+
+    fn pause(&self, earlier_pauses: u32) -> bool {
+        let outage = self.outage.as_ref().filter(|_| earlier_pauses < SETTLING_PAUSES);
+        outage.inspect(|outage| pause(outage.second / 2 * (1 << earlier_pauses))).is_some()
+    }
+
+    fn without_waiting(&self) -> Option<Arc<dyn Store>> {
+        let (client, name, runtime) = (self.client.clone(), self.name.clone(), self.runtime.clone());
+        Some(Arc::new(Self { client, name, runtime, outage: None }))
+    }
 }
+
+#[cfg(test)]
+mod exhaustion;
 
 #[cfg(test)]
 mod tests {
@@ -125,7 +161,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_bucket_that_has_responded_may_be_unavailable_for_minutes() {
-        let (outage, busy) = (Outage::default(), StatusCode::SERVICE_UNAVAILABLE);
+        let (outage, busy) = (Outage::new(Duration::from_secs(1), false), StatusCode::SERVICE_UNAVAILABLE);
         assert!(!survives(&outage, busy, 5).await, "its address may be wrong");
         assert!(survives(&outage, busy, 0).await);
         assert!(survives(&outage, busy, 10).await && survives(&outage, busy, 10).await);
