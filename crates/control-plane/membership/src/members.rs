@@ -201,8 +201,8 @@ fn find<'a>(members: &'a [MemberState], name: &str) -> Result<&'a MemberState, E
 pub(crate) fn check_removal(members: &[MemberState], target: &MemberState) -> Result<(), Error> {
     if !has_quorum(members) {
         return Err(refused(
-            "the cluster has no quorum, so no member can be removed: start the servers that are down or, if they \
-             are lost, save a snapshot with `isopod snapshot save` and restore it",
+            "the cluster has no quorum, so no member can be removed: if this server is cut off, use another; \
+             otherwise start the servers that are down, and only if they are lost for good, save a snapshot with `isopod snapshot save` and restore it",
         ));
     }
     let rest: Vec<_> = members.iter().filter(|m| m.id != target.id && !m.is_learner).cloned().collect();

@@ -106,6 +106,9 @@ fn earlier_attempt(members: &[Member], name: &str, peer_urls: &[String]) -> Resu
     }
     match members.iter().find(|member| member.name == name) {
         None => Ok(None),
+        Some(_) if members.len() == 1 => {
+            Err(refused(format!("{name} is the cluster's only server: choose another --node-name")))
+        }
         Some(member) => Err(refused(format!(
             "{name} is already a member at {}: to replace it, run `isopod member remove {name}` on another server \
              and join again; otherwise choose another --node-name",
@@ -230,6 +233,8 @@ mod tests {
             let error = attempt(name, host).unwrap_err().to_string();
             assert!(error.contains("`isopod member remove a`"), "{error}");
         }
+        let error = earlier_attempt(&members[..1], "a", &urls(3)).unwrap_err().to_string();
+        assert!(error.ends_with("only server: choose another --node-name"), "{error}");
     }
 
     #[test]

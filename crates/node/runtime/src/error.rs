@@ -52,6 +52,13 @@ impl Error {
     pub(crate) fn is_disk_full(&self) -> bool {
         matches!(self, Self::Io { source, .. } if isopod_files::atomic::is_full(source))
     }
+
+    /// Whether the disk is read-only or fails.
+    pub(crate) fn is_disk_faulty(&self) -> bool {
+        // tempfile keeps only the kind of an error.
+        let kinds = [nix::Error::EROFS, nix::Error::EIO].map(|errno| io::Error::from(errno).kind());
+        matches!(self, Self::Io { source, .. } if kinds.contains(&source.kind()))
+    }
 }
 
 impl From<Error> for isopod_cri::Error {

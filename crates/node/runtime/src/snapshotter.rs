@@ -107,7 +107,7 @@ pub(crate) fn probe_native(base: &Path) -> Result<(), Error> {
     }
 }
 
-/// Fails only if the disk is too full for the other probes, whose failure then says nothing about the filesystem.
+/// Fails only if the disk is too full for the other probes or takes no writes, since their failure then says nothing about the filesystem.
 pub(crate) fn probe_space(base: &Path) -> Result<(), Error> {
     // As many directories as an overlay's probe has.
     let directories: std::path::PathBuf = ["d"; 16].iter().collect();
@@ -116,7 +116,7 @@ pub(crate) fn probe_space(base: &Path) -> Result<(), Error> {
         std::fs::create_dir_all(dir.path().join(directories)).what(what)?;
         std::fs::write(dir.path().join("file"), "x").what(what)
     });
-    result.or_else(|error| if error.is_disk_full() { Err(error) } else { Ok(()) })
+    result.or_else(|error| if error.is_disk_full() || error.is_disk_faulty() { Err(error) } else { Ok(()) })
 }
 
 fn scratch(base: &Path) -> Result<tempfile::TempDir, Error> {

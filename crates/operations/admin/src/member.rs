@@ -54,7 +54,8 @@ pub fn run(args: MemberArgs) -> LocalBoxFuture<'static, Result<()>> {
                 );
                 if !removed.name.is_empty() {
                     println!(
-                        "Then delete its Node, unless it joins again: kubectl delete node {}",
+                        "Keep its Node if any machine will join as {0}, which then takes the Node over. Otherwise move or \
+                         restore its volumes, and then run: kubectl delete node {0}",
                         removed.name
                     );
                 }

@@ -13,12 +13,14 @@ use std::net::IpAddr;
 pub(super) const NAMES_MAX: usize = 5;
 /// Free disk below which the kubelet evicts pods by default.
 const DISK_AVAILABLE_PERCENT_MIN: u64 = 5;
+/// A disk with less free space than this is full for logs.
+const LOG_BYTES_MIN: u64 = 64 << 10;
 
 /// Sets `problems`, `warnings` and `healthy`.
 pub(super) fn assess(report: &mut Report, now: Timestamp) {
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
     let lost = report.process.iter().flat_map(|process| &process.lost_files);
-    problems.extend(lost.map(|lost| lost.problem(report.role)));
+    problems.extend(lost.map(|lost| lost.problem(report.role, report.members.len() > 1)));
     match unavailability(report) {
         Some(problem) => problems.push(problem),
         None => {
@@ -52,6 +54,15 @@ pub(super) fn assess(report: &mut Report, now: Timestamp) {
             "the disk of {} is nearly full: free space to avoid evictions",
             disk.path.display()
         ));
+    }
+    if let Some(disk) = &report.log_disk {
+        let path = disk.path.display();
+        if disk.available_bytes < LOG_BYTES_MIN || disk.lacks_inodes {
+            problems.push(format!("the disk of {path} is full, so containers' output is lost: free space"));
+        } else if disk.available_percent() < DISK_AVAILABLE_PERCENT_MIN {
+            warnings
+                .push(format!("the disk of {path} is nearly full: free space to keep containers' output"));
+        }
     }
     certificates::assess(&report.certificates, report.role, now, &mut problems, &mut warnings);
     if let Some(error) = report.snapshots.as_ref().and_then(|snapshots| snapshots.error.as_ref()) {
@@ -103,8 +114,9 @@ pub(super) fn unavailability(report: &Report) -> Option<String> {
     if report.quorum == Some(false) {
         let voters = report.members.iter().filter(|member| !member.learner).count();
         return Some(format!(
-            "the store has no quorum, which takes {} of its {voters} voting members: start the other servers or, if they \
-             are lost, see \"Recover from quorum loss\" in docs/recover-quorum.md",
+            "the store has no quorum, which takes {} of its {voters} voting members: if `isopod status` shows quorum on \
+             another server, only this one is cut off, so repair its network; otherwise start the other servers, and \
+             only if they are lost for good, see \"Recover from quorum loss\" in docs/recover-quorum.md",
             voters / 2 + 1
         ));
     }
@@ -166,7 +178,8 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
         .map(|member| member.name.as_str());
     problems.extend(names(lost.collect()).map(|names| {
         format!(
-            "members of the store are down ({names}): start them, or remove them with `isopod member remove`"
+            "members of the store are down ({names}): start them or repair their network; remove one that is lost for \
+             good with `isopod member remove`"
         )
     }));
     for node in &report.nodes {
@@ -358,12 +371,19 @@ mod tests {
                 ready: true,
                 pressure: vec!["DiskPressure".into()],
             });
-            report.disk =
-                Some(DiskStatus { path: "/d".into(), available_bytes: 4 << 30, capacity_bytes: 100 << 30 });
+            let disk = |path: &str, available_bytes| {
+                Some(DiskStatus {
+                    path: path.into(),
+                    available_bytes,
+                    capacity_bytes: 100 << 30,
+                    lacks_inodes: false,
+                })
+            };
+            (report.disk, report.log_disk) = (disk("/d", 4 << 30), disk("/l", 0));
         });
         assert_eq!(
             found,
-            "nodes have DiskPressure and evict pods (n); warning the disk of /d is nearly full"
+            "nodes have DiskPressure and evict pods (n); the disk of /l is full, so containers' output is lost; warning the disk of /d is nearly full"
         );
     }
 

@@ -45,6 +45,7 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
     Box::pin(async move {
         let (data_dir, deadline) = (&directories.data_dir, Instant::now() + patience);
         data_dir::require_entry(data_dir)?;
+        data_dir::require_mounted(data_dir)?;
         let role = Role::of(data_dir)?;
         let mut report = Report {
             role: if matches!(role, Role::Agent(_)) { ProcessRole::Agent } else { ProcessRole::Server },
@@ -52,6 +53,7 @@ pub fn report(directories: &Directories, patience: Duration) -> LocalBoxFuture<'
             crashes: runs::crashes(data_dir, Timestamp::now()),
             hints: local::hints(data_dir),
             disk: local::disk(data_dir),
+            log_disk: local::log_disk(data_dir),
             addons: local::addons(data_dir),
             certificates: local::certificates(data_dir, &role),
             registry: isopod_registry::usage(&data_dir.join(isopod_registry::DIRECTORY)).ok(),

@@ -61,7 +61,15 @@ pub(super) fn disk(data_dir: &Path) -> Option<DiskStatus> {
         path: data_dir.to_owned(),
         available_bytes: filesystem.blocks_available() * filesystem.fragment_size(),
         capacity_bytes: filesystem.blocks() * filesystem.fragment_size(),
+        // Btrfs reports no inodes at all.
+        lacks_inodes: filesystem.files() > 0 && filesystem.files_available() == 0,
     })
+}
+
+pub(super) fn log_disk(data_dir: &Path) -> Option<DiskStatus> {
+    let device = |path: &Path| path.metadata().ok().map(|found| std::os::unix::fs::MetadataExt::dev(&found));
+    let (logs, has_kubelet) = (Path::new("/var/log/pods"), data_dir.join("kubelet/pods").exists());
+    disk(logs).filter(|_| has_kubelet && device(logs) != device(data_dir))
 }
 
 /// The certificates that this machine uses, by expiry.

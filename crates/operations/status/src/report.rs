@@ -41,6 +41,9 @@ pub struct Report {
     /// On an agent, only its own.
     pub(crate) nodes: Vec<NodeStatus>,
     pub(crate) disk: Option<DiskStatus>,
+    /// The filesystem of containers' logs, unless the data directory is on it too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) log_disk: Option<DiskStatus>,
     /// The first to expire comes first.
     pub(crate) certificates: Vec<CertificateStatus>,
     pub(crate) network: NetworkStatus,
@@ -256,13 +259,15 @@ pub(crate) struct NodeStatus {
     pub(crate) pod_cidrs: Vec<ipnet::IpNet>,
 }
 
-/// The filesystem of the data directory.
+/// The filesystem of a directory.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct DiskStatus {
     pub(crate) path: PathBuf,
     pub(crate) available_bytes: u64,
     pub(crate) capacity_bytes: u64,
+    #[serde(skip)]
+    pub(crate) lacks_inodes: bool,
 }
 
 impl DiskStatus {

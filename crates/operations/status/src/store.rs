@@ -3,6 +3,9 @@
 use serde::Serialize;
 use std::fmt;
 
+const DAMAGED: &str = "a file of the store is damaged and could not be repaired, so the server would not start again: \
+    keep it running, read its log, and follow \"Data corruption\" in docs/etcd-backup.md";
+
 /// The state of this server's store. An external etcd has its own metrics endpoint, so its sizes are unknown.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -31,18 +34,19 @@ impl StoreStatus {
                 metrics.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())?;
             Some(value as u64)
         };
+        let damage = bytes("isopod_etcd_damaged").filter(|value| *value > 0);
         Self {
             live_bytes: bytes("isopod_etcd_live_size_bytes"),
             total_bytes: bytes("etcd_mvcc_db_total_size_in_bytes"),
             quota_bytes: bytes("etcd_server_quota_backend_bytes"),
-            alarms: failure_of(space_check).into_iter().collect(),
+            alarms: failure_of(space_check).into_iter().chain(damage.map(|_| DAMAGED.to_owned())).collect(),
             failure: None,
         }
     }
 
     /// Adds an alarm of the members' corruption check, in etcd's words.
     pub(crate) fn add_corruption_alarm(&mut self, alarm: &str) {
-        let remedy = "remove that member with `isopod member remove`, and run `etcdctl alarm disarm`";
+        let remedy = "run `isopod rejoin` on that member's server, and then `etcdctl alarm disarm`";
         self.alarms.push(format!("{}: {remedy}", alarm.trim()));
     }
 
@@ -68,7 +72,9 @@ impl fmt::Display for StoreStatus {
         f.write_str(match &self.alarms[..] {
             [] if self.failure.is_some() => ", FAILED",
             [] => ", no alarms",
-            alarms if alarms.iter().any(|alarm| alarm.contains("alarm:CORRUPT")) => ", CORRUPT",
+            alarms if alarms.iter().any(|alarm| alarm.contains("alarm:CORRUPT") || alarm == DAMAGED) => {
+                ", CORRUPT"
+            }
             _ => ", FULL",
         })
     }

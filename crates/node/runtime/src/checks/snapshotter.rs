@@ -11,14 +11,19 @@ use crate::snapshotter::{
 
 const NATIVE: &str = "snapshotter native";
 const FOR_OVERLAYFS: &str = "load the module (modprobe overlay), or put --data-dir on ext4 or xfs";
+const REPAIR_DISK: &str =
+    "the disk takes no writes: read `dmesg`, repair the filesystem, and mount it read-write";
 const COPIES: &str = "each container gets a copy of its image, which takes time and disk space";
 
 /// Checks the snapshotter of a runtime that will store its data in `root`.
 pub(super) fn check(root: &Path, wanted: Snapshotter) -> Check {
     let base = existing(root);
     if let Err(error) = probe_space(base) {
-        let hint = "free disk space or inodes; until then the node starts no pod";
-        return Check::bad("snapshotter", Level::Degraded, error.to_string(), hint);
+        let (level, hint) = match error.is_disk_full() {
+            true => (Level::Degraded, "free disk space or inodes; until then the node starts no pod"),
+            false => (Level::Missing, REPAIR_DISK),
+        };
+        return Check::bad("snapshotter", level, error.to_string(), hint);
     }
     // The runtime reports an unreadable index when it starts.
     let stored = ImageStore::at(root).index().ok().and_then(|index| index.format_in_use());
@@ -67,5 +72,23 @@ fn overlayfs(root: &Path, format: LayerFormat, has_layers: bool) -> Check {
             let hint = format!("use --snapshotter native, {FOR_OVERLAYFS}");
             Check::bad(name, Level::Missing, e.to_string(), &hint)
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nix::mount::{MsFlags, mount, umount};
+
+    use super::*;
+
+    /// Needs root.
+    #[test]
+    fn a_read_only_disk_is_to_be_repaired_whatever_the_snapshotter() {
+        let disk = tempfile::tempdir().unwrap();
+        mount(Some("disk"), disk.path(), Some("tmpfs"), MsFlags::MS_RDONLY, None::<&str>).unwrap();
+        let hints = [Snapshotter::Auto, Snapshotter::Overlayfs, Snapshotter::Native]
+            .map(|wanted| check(disk.path(), wanted).hint);
+        umount(disk.path()).unwrap();
+        assert_eq!(hints, [REPAIR_DISK; 3]);
     }
 }
