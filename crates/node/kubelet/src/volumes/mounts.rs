@@ -44,7 +44,9 @@ fn fail(what: &'static str, path: &Path) -> impl FnOnce(nix::Error) -> MountErro
 
 /// Mounts a tmpfs that is never swapped to disk, unless one is there already.
 pub(crate) fn tmpfs(path: &Path, size_bytes: Option<u64>) -> Result<(), MountError> {
-    if is_mount_point(path) {
+    // Without a free file descriptor only the device shows a mount, and a second one would hide the containers' files.
+    let device = |path: &Path| nix::sys::stat::lstat(path).ok().map(|found| found.st_dev);
+    if is_mount_point(path) || device(path).zip(device(&path.join(".."))).is_some_and(|(own, up)| own != up) {
         return Ok(());
     }
     let options = size_bytes.map(|size| format!("size={size}")).unwrap_or_default();
