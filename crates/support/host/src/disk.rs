@@ -56,7 +56,7 @@ impl Disk {
     pub fn require(&self) -> Result<(), NotMounted> {
         let Some(point) = read(&self.record) else { return Ok(()) };
         let is_recorded = |found: Option<PathBuf>| found.as_ref() == Some(&point);
-        if is_recorded(read(&self.directory.join(MARKER))) || is_recorded(self.mount_point()) {
+        if is_recorded(read(&self.directory.join(MARKER))) || is_recorded(self.mount_point().ok().flatten()) {
             return Ok(());
         }
         Err(NotMounted { directory: self.directory.clone(), point, record: self.record.clone() })
@@ -65,9 +65,9 @@ impl Disk {
     /// Records where the directory is, which must exist and have passed [`Self::require`].
     ///
     /// # Errors
-    /// A file cannot be written.
+    /// The mount table cannot be read, or a file cannot be written.
     pub fn remember(&self) -> io::Result<()> {
-        let Some(point) = self.mount_point() else { return self.forget() };
+        let Some(point) = self.mount_point()? else { return self.forget() };
         // The marker first, since a record without it refuses a moved directory.
         for file in [&self.directory.join(MARKER), &self.record] {
             if read(file).as_ref() != Some(&point) {
@@ -91,11 +91,13 @@ impl Disk {
     }
 
     /// The mount point that the directory depends on and the record does not.
-    fn mount_point(&self) -> Option<PathBuf> {
+    fn mount_point(&self) -> io::Result<Option<PathBuf>> {
         let resolved = |path: &Path| path.ancestors().find_map(|path| path.canonicalize().ok());
-        let (table, record) = (mounts::read().ok()?, resolved(&self.record)?);
-        let point = &disk_of(&table, &resolved(&self.directory)?)?.point;
-        (!record.starts_with(point)).then(|| point.clone())
+        let table = mounts::read()?;
+        let disk = resolved(&self.directory).and_then(|directory| disk_of(&table, &directory));
+        let apart =
+            disk.zip(resolved(&self.record)).filter(|(disk, record)| !record.starts_with(&disk.point));
+        Ok(apart.map(|(disk, _)| disk.point.clone()))
     }
 }
 

@@ -10,6 +10,7 @@ use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
 use nix::sys::statvfs::{FsFlags, statvfs};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
 
 use super::mount_table::{self, resolve, resolve_parent};
 
@@ -44,9 +45,7 @@ fn fail(what: &'static str, path: &Path) -> impl FnOnce(nix::Error) -> MountErro
 
 /// Mounts a tmpfs that is never swapped to disk, unless one is there already.
 pub(crate) fn tmpfs(path: &Path, size_bytes: Option<u64>) -> Result<(), MountError> {
-    // Without a free file descriptor only the device shows a mount, and a second one would hide the containers' files.
-    let device = |path: &Path| nix::sys::stat::lstat(path).ok().map(|found| found.st_dev);
-    if is_mount_point(path) || device(path).zip(device(&path.join(".."))).is_some_and(|(own, up)| own != up) {
+    if is_mount_point(path) {
         return Ok(());
     }
     let options = size_bytes.map(|size| format!("size={size}")).unwrap_or_default();
@@ -135,10 +134,18 @@ pub(crate) fn references(path: &Path) -> Vec<PathBuf> {
 
 /// Whether something is mounted at exactly that path.
 pub(crate) fn is_mount_point(path: &Path) -> bool {
-    crosses_into_mount(path).unwrap_or_else(|| {
+    let is_listed = || {
         let path = resolve_parent(path);
-        mount_table::read().iter().any(|mount| mount.point == path)
-    })
+        mount_table::points_below(&path).ok().map(|points| points.contains(&path))
+    };
+    crosses_into_mount(path).or_else(is_listed).unwrap_or_else(|| is_mount_root(path))
+}
+
+/// The only test that needs no free file descriptor. It needs Linux 5.8, and accesses the mounted filesystem.
+fn is_mount_root(path: &Path) -> bool {
+    let flags = AtFlags::SYMLINK_NOFOLLOW | AtFlags::NO_AUTOMOUNT | AtFlags::STATX_DONT_SYNC;
+    statx(CWD, path, flags, StatxFlags::empty())
+        .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
 }
 
 /// Asks the kernel, since the table grows with the node's pods. It refuses the step before it accesses the mounted
@@ -314,6 +321,21 @@ mod tests {
             [volume, file, outside].map(|path| is_mount_point(&path))
         });
         assert_eq!(left, [false, false, true]);
+    }
+
+    #[test]
+    fn a_mount_is_found_while_file_descriptors_are_used_up() {
+        let dir = SymlinkedDir::new();
+        let (pod, volume) = (dir.at("real/pod"), dir.at("real/pod/volume"));
+        let found = without_mount_table(|| {
+            bind(&volume, &volume).unwrap();
+            // The other tests' threads keep their table of descriptors.
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_FILES).unwrap();
+            let file = fs::File::open(&pod).unwrap();
+            let _copies: Vec<_> = std::iter::from_fn(|| file.try_clone().ok()).collect();
+            (crosses_into_mount(&volume), is_mount_point(&volume), is_mount_point(&pod))
+        });
+        assert_eq!(found, (None, true, false));
     }
 
     #[test]
