@@ -234,6 +234,11 @@ fn is_about_unready_nodes(report: &Report, diagnosis: &Diagnosis) -> bool {
 }
 
 fn volumes(volumes: &VolumeStatus, problems: &mut Vec<String>, warnings: &mut Vec<String>) {
+    for (node, disk) in volumes.not_mounted.iter().take(NAMES_MAX) {
+        // This machine's own is reported already, without the node's name.
+        problems.retain(|problem| problem != disk);
+        problems.push(format!("on node {node}, {disk}"));
+    }
     for LostVolume { claim, node, path, is_node_deleted } in volumes.lost.iter().take(NAMES_MAX) {
         let cause =
             if *is_node_deleted { "the Node is deleted".to_owned() } else { format!("{path} is missing") };

@@ -127,6 +127,9 @@ pub(crate) struct BackupStatus {
 #[serde(rename_all = "camelCase")]
 pub(crate) struct VolumeStatus {
     pub(crate) lost: Vec<LostVolume>,
+    /// Which disk of volumes is not mounted, by node.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) not_mounted: BTreeMap<String, String>,
     /// Why its latest backup lacks a volume, by claim.
     pub(crate) not_backed_up: BTreeMap<String, String>,
     /// Why some could not be checked.

@@ -13,6 +13,7 @@ use isopod_api::view::core::{
 use isopod_api::well_known::FAKE_NODE;
 use isopod_cli::output::format_error;
 use isopod_client::Api;
+use isopod_host::disk::Disk;
 use isopod_rules::node::is_ready;
 use kube::api::ListParams;
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,10 +82,10 @@ pub(super) async fn of_cluster(client: &kube::Client, deadline: Instant) -> Resu
         for volumes in volumes.chunks(PATHS_PER_REQUEST) {
             let (request, slots) =
                 (missing(client.clone(), node.name().to_owned(), volumes.to_vec()), slots.clone());
-            let failed = format!("node {}", node.name());
+            let node = node.name().to_owned();
             requests.spawn(async move {
-                let _slot = slots.acquire().await?;
-                timeout_at(deadline, request).await.context("timed out").flatten().context(failed)
+                let _slot = slots.acquire().await;
+                (node, timeout_at(deadline, request).await.context("timed out").flatten())
             });
         }
     }
@@ -92,8 +93,13 @@ pub(super) async fn of_cluster(client: &kube::Client, deadline: Instant) -> Resu
     status.lost.extend(without_node.map(|volume| LostVolume { is_node_deleted: true, ..volume }));
     while let Some(answer) = requests.join_next().await {
         match answer? {
-            Ok(lost) => status.lost.extend(lost),
-            Err(error) => status.error = Some(format_error(&error)),
+            (_, Ok(lost)) => status.lost.extend(lost),
+            (node, Err(error)) => match error.downcast_ref() {
+                Some(kube::Error::Api(refusal)) if refusal.code == 409 => {
+                    status.not_mounted.insert(node, refusal.message.trim().to_owned());
+                }
+                _ => status.error = Some(format!("node {node}: {}", format_error(&error))),
+            },
         }
     }
     status.lost.sort();
@@ -117,6 +123,12 @@ async fn missing(
     let missing: BTreeSet<String> = serde_json::from_str(&answer)?;
     volumes.retain(|volume| missing.contains(&volume.path));
     Ok(volumes)
+}
+
+/// A disk that is not mounted is among the process's lost files.
+fn is_lost(path: &Path) -> bool {
+    matches!(path.try_exists(), Ok(false))
+        && path.parent().is_none_or(|root| Disk::of(root).require().is_ok())
 }
 
 /// Checks the volumes of this node's pods, which are all that its identity may read.
@@ -143,7 +155,7 @@ pub(super) async fn of_own_pods(client: kube::Client, node: &str) -> Result<Volu
     let mut status = VolumeStatus::default();
     while let Some(volume) = requests.join_next().await {
         let volume = volume??.as_ref().and_then(candidate);
-        status.lost.extend(volume.filter(|volume| matches!(Path::new(&volume.path).try_exists(), Ok(false))));
+        status.lost.extend(volume.filter(|volume| is_lost(Path::new(&volume.path))));
     }
     status.lost.sort();
     Ok(status)

@@ -4,7 +4,7 @@ use super::backups::REPOSITORY;
 use super::{AGENT, Fixture, TIMEOUT, directories};
 use crate::{BUSYBOX, sandbox};
 use anyhow::{Result, ensure};
-use isopod_testkit::{Agent, busybox, run_ok, until};
+use isopod_testkit::{Agent, busybox, run, run_ok, until};
 use serde_json::json;
 use std::path::Path;
 use std::process::Command;
@@ -37,7 +37,9 @@ fn no_volume_is_created_or_counts_as_deleted_while_the_disk_is_not_mounted() -> 
         ensure!(events.contains("is not mounted at"), "{events}");
         Ok(())
     })?;
-    it.refuses("status", "is not mounted at")?;
+    let status = run(&mut it.cluster.isopod_command(&["status"], &[]), None)?;
+    let problem = format!("on node {}, the disk of", it.server);
+    ensure!(!status.ok && status.out.contains(&problem) && !status.out.contains("has lost"), "{status:?}");
     ensure!(directories(&data).is_empty() && it.kubectl("get pv -o name")?.lines().count() == 3);
 
     shell(&data, mount)?;

@@ -11,6 +11,7 @@ use futures::TryStreamExt;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
+use isopod_host::disk::Disk;
 use isopod_local_volume::{messages, pipe};
 
 use super::response::{Body, RequestBody, answer, json, plain};
@@ -19,14 +20,19 @@ use crate::volume_transfer::Context;
 
 const BINARY: &str = "application/octet-stream";
 
-/// Lists those of the paths that do not exist on the node.
-pub(super) async fn missing(mut paths: Vec<String>) -> Response<Body> {
+/// Lists those of the paths that do not exist on the node. The status is 409 if the disk of one is not mounted.
+pub(super) async fn missing(cx: &Context, mut paths: Vec<String>) -> Response<Body> {
+    let root = cx.config.local_volume_dir.clone();
     let missing = tokio::task::spawn_blocking(move || {
         paths.retain(|path| matches!(Path::new(path).try_exists(), Ok(false)));
-        paths
+        match paths.iter().any(|path| Path::new(path).starts_with(&root)) {
+            true => Disk::of(&root).require().map(|()| paths),
+            false => Ok(paths),
+        }
     });
     match missing.await {
-        Ok(paths) => json(&paths),
+        Ok(Ok(paths)) => json(&paths),
+        Ok(Err(not_mounted)) => plain(StatusCode::CONFLICT, &not_mounted.to_string()),
         Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
     }
 }

@@ -315,7 +315,9 @@ async fn route(cx: &Arc<Context>, path: &str, request: Request<RequestBody>) -> 
             checkpoint::serve(cx, namespace, pod, container, &Query::of(&request)).await
         }
         ["isopod", ref rest @ ..] if get => route_own(cx, rest, request).await,
-        ["localVolumes"] if get => local_volumes::missing(Query::of(&request).all("path")).await,
+        ["localVolumes"] if get => {
+            local_volumes::missing(&cx.transfer, Query::of(&request).all("path")).await
+        }
         ["localVolumes", name] | ["localVolumes", name, _] => {
             Box::pin(local_volumes::serve(&cx.transfer, name, parts.get(2).copied(), request)).await
         }
