@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
-use rustic_core::repofile::SnapshotFile;
+use rustic_core::Id;
+use rustic_core::repofile::{SnapshotFile, SnapshotId};
 
 pub(crate) const OWN_TAG: &str = "isopod";
 pub(crate) const BACKUP_TAG: &str = "backup=";
@@ -22,6 +23,8 @@ const CA_TAG: &str = "ca=";
 pub(crate) const PART_OF_TAG: &str = "part-of=";
 /// The path of a draft's snapshot begins with it, so that restic's `--path` does not select a draft.
 pub(crate) const DRAFTS: &str = "/incomplete";
+/// How many earlier backups a new one names.
+const NAMED_MAX: usize = 200;
 
 /// Where a tree is in the repository.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -176,10 +179,25 @@ impl Backup {
     }
 }
 
+fn clusters(snapshots: &[SnapshotFile]) -> impl DoubleEndedIterator<Item = &SnapshotFile> {
+    snapshots.iter().filter(|snapshot| TreePath::of(snapshot) == Some(TreePath::Cluster))
+}
+
+/// The `parents` of a new backup's cluster snapshot, given the snapshots, the oldest first. restic ignores that field.
+pub(crate) fn predecessors(snapshots: &[SnapshotFile]) -> Vec<SnapshotId> {
+    clusters(snapshots).rev().take(NAMED_MAX).map(|snapshot| snapshot.id).collect()
+}
+
+/// The cluster snapshots that a listing may have omitted: those that a volume without one or the newest backup names.
+pub(crate) fn named(snapshots: &[SnapshotFile]) -> impl Iterator<Item = Id> {
+    let newest = clusters(snapshots).max_by_key(|snapshot| snapshot.time.timestamp());
+    let earlier = newest.into_iter().flat_map(|snapshot| &snapshot.parents).map(|id| **id);
+    leftovers(snapshots).filter_map(|own| tag(own, PART_OF_TAG)?.parse().ok()).chain(earlier)
+}
+
 /// isopod's snapshots that belong to no backup.
 pub(crate) fn leftovers(snapshots: &[SnapshotFile]) -> impl Iterator<Item = &SnapshotFile> {
-    let clusters = snapshots.iter().filter(|snapshot| TreePath::of(snapshot) == Some(TreePath::Cluster));
-    let names: HashSet<&str> = clusters.filter_map(|snapshot| tag(snapshot, BACKUP_TAG)).collect();
+    let names: HashSet<&str> = clusters(snapshots).filter_map(|snapshot| tag(snapshot, BACKUP_TAG)).collect();
     let own = snapshots.iter().filter(|snapshot| snapshot.tags.contains(OWN_TAG));
     own.filter(move |snapshot| tag(snapshot, BACKUP_TAG).is_none_or(|name| !names.contains(name)))
 }

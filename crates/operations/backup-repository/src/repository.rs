@@ -13,7 +13,7 @@ use rustic_core::{
 use serde::de::DeserializeOwned;
 
 use crate::backend::Backend;
-use crate::catalog::{self, PART_OF_TAG};
+use crate::catalog;
 use crate::damage;
 use crate::error::Error;
 use crate::files::{self, Files};
@@ -211,9 +211,7 @@ impl Repository {
                 })?;
             all_unread.damaged.extend(unread.damaged);
             all_unread.unavailable = all_unread.unavailable.or(unread.unavailable);
-            let named =
-                catalog::leftovers(&snapshots).filter_map(|own| catalog::tag(own, PART_OF_TAG)?.parse().ok());
-            wanted = named.filter(|id| !asked.contains(id)).collect();
+            wanted = catalog::named(&snapshots).filter(|id| !asked.contains(id)).collect();
         }
         snapshots.sort_by_key(|snapshot| snapshot.time.timestamp());
         (self.snapshots, self.unreadable_snapshots, self.unavailable_snapshot) =

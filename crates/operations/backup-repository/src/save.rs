@@ -12,7 +12,7 @@ use rustic_core::repofile::{BlobType, SnapshotFile, SnapshotSummary};
 use rustic_core::{DataId, FileType};
 
 use crate::archive::{Archived, Archiver, NewBlobs, Step};
-use crate::catalog::{BACKUP_TAG, Description, OWN_TAG, PART_OF_TAG, TreePath};
+use crate::catalog::{self, BACKUP_TAG, Description, OWN_TAG, PART_OF_TAG, TreePath};
 use crate::chunks::{Boundaries, FileChunks, Stream};
 use crate::damage::Share;
 use crate::error::Error;
@@ -197,6 +197,7 @@ impl Repository {
             snapshot.tags.add(format!("{BACKUP_TAG}{}", description.name));
             if place == TreePath::Cluster {
                 description.tags(count).for_each(|tag| snapshot.tags.add(tag));
+                snapshot.parents = catalog::predecessors(&self.snapshots);
                 cluster = Some(snapshot);
             } else {
                 volumes.push(snapshot);

@@ -72,6 +72,9 @@ pub struct RepositoryHealth {
     pub damaged_backups: Vec<String>,
     /// What else the last `isopod backup check` has found.
     pub check_error: Option<String>,
+    /// Which backup the storage has stopped listing, until the next check. Its data would look unused.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missed: Option<String>,
     /// Why the last scheduled backup could not read its share of the data back.
     pub verify_error: Option<String>,
     /// Why the last prune has failed.

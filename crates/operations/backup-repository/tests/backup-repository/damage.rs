@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use isopod_backup_repository::{Access, Error, Repository, Share};
+use isopod_backup_repository::{Access, Error, Repository, Share, Store};
 
 use crate::samples::{describe, noise};
 use crate::support::Fixture;
@@ -68,6 +68,28 @@ fn a_backup_that_has_lost_data_is_not_whole_and_keeps_data_from_being_pruned() {
     let mut repository = fixture.open(Access::Exclusive).unwrap();
     assert!(matches!(repository.prune(), Err(Error::DamagedBackups(names)) if names == ["first"]));
     assert_eq!(whole(&repository), [false, true]);
+}
+
+#[test]
+fn a_prune_keeps_the_data_of_an_earlier_backup_that_listings_omit() {
+    let (fixture, _) = backed_up();
+    let (files, snapshots) = (describe(&fixture.volume), fixture.store.list("snapshots").unwrap());
+    (0..2).for_each(|number| fs::remove_file(fixture.volume.join(number.to_string())).unwrap());
+    fixture.back_up(&mut fixture.open(Access::Add).unwrap(), "second", 0).unwrap();
+    *fixture.store.hidden.lock() = snapshots.into_iter().map(|(name, _)| name).collect();
+
+    // The guard outlasts the only backup that has seen the hidden one in a listing.
+    fixture.back_up(&mut fixture.open(Access::Add).unwrap(), "third", 0).unwrap();
+    let mut repository = fixture.open(Access::Exclusive).unwrap();
+    repository.forget(&[&repository.listed_backups()[1]]).unwrap();
+    drop(repository);
+    let pruned = fixture.open(Access::Exclusive).unwrap().prune();
+    assert!(matches!(&pruned, Err(Error::DamagedBackups(names)) if *names == ["first"]), "{pruned:?}");
+
+    fixture.store.hidden.lock().clear();
+    let mut repository = fixture.open(Access::Exclusive).unwrap();
+    repository.prune().unwrap();
+    assert_eq!(describe(&fixture.restore(&repository, "first").unwrap()), files);
 }
 
 #[test]

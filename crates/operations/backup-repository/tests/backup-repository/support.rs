@@ -12,6 +12,7 @@ use isopod_backup_repository::{
 };
 use isopod_dir_tree::transfer::{Capture, HardLinks, Incoming, KnownFiles, Receiver, Sender, Tree};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 
 use crate::samples::{MUCH_LATER, scratch};
 
@@ -37,6 +38,8 @@ pub(crate) fn encode(root: &Path, known: &KnownFiles) -> Vec<u8> {
 pub(crate) struct LimitedStore {
     directory: Directory,
     pub(crate) writes_left: AtomicI64,
+    /// The names that listings omit.
+    pub(crate) hidden: Mutex<Vec<String>>,
 }
 
 impl Store for LimitedStore {
@@ -45,7 +48,9 @@ impl Store for LimitedStore {
     }
 
     fn list(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
-        self.directory.list(folder)
+        let (mut files, hidden) = (self.directory.list(folder)?, self.hidden.lock());
+        files.retain(|(name, _)| !hidden.contains(name));
+        Ok(files)
     }
 
     fn read(&self, path: &str, range: Option<Range<u64>>) -> io::Result<Bytes> {
@@ -80,7 +85,11 @@ impl Fixture {
         let dir = scratch();
         let (volume, repository) = (dir.path().join("volume"), dir.path().join("repository"));
         std::fs::create_dir(&volume).and_then(|()| std::fs::create_dir(dir.path().join("cluster"))).unwrap();
-        let store = LimitedStore { directory: Directory(repository.clone()), writes_left: i64::MAX.into() };
+        let store = LimitedStore {
+            directory: Directory(repository.clone()),
+            writes_left: i64::MAX.into(),
+            hidden: Mutex::default(),
+        };
         Self { dir, volume, repository, store: Arc::new(store) }
     }
 

@@ -113,6 +113,7 @@ pub(super) fn create(
                 .filter(|_| !repository.is_new);
         // The backup must not rely on the data that a check or a restore has stumbled over.
         read_back(&mut repository, if health.check_error.is_some() { 100 } else { verify_percent }, health);
+        health.missed = vanished.clone().or(health.missed.take());
         health.check_error =
             vanished.inspect(|fault| eprintln!("warning: {fault}")).or(health.check_error.take());
         let listed =

@@ -94,7 +94,7 @@ pub(super) fn check(flags: &CheckFlags, data_dir: &Path) -> Result<()> {
     record::if_running(data_dir, &|record| {
         drop(record::note_vanished(record, &place, &backups).map(|fault| vanished.set(fault)))
     });
-    faults.extend(vanished.into_inner());
+    faults.extend(vanished.get().cloned());
     repairs.iter().chain(faults.iter().take(FAULTS_SHOWN)).for_each(|line| println!("{line}"));
     for Backup { name, damaged, lost_volumes, .. } in &damaged_backups {
         let paths = damaged.iter().map(|place| place.path().display().to_string());
@@ -105,6 +105,7 @@ pub(super) fn check(flags: &CheckFlags, data_dir: &Path) -> Result<()> {
     let names: Vec<String> = damaged_backups.into_iter().map(|backup| backup.name).collect();
     record::health(data_dir, &location, &|health| {
         (health.damaged_backups, health.check_error) = (names.clone(), faults.first().cloned());
+        health.missed = vanished.get().cloned();
         health.verify_error.take_if(|_| flags.read_data);
     });
     if !names.is_empty() {

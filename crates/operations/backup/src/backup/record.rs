@@ -24,8 +24,6 @@ use crate::wait;
 
 /// Other servers may write at the same time.
 pub(super) const TRIES: usize = 5;
-/// The end of the fault about a backup that the storage no longer lists.
-const GONE: &str = "is gone from the repository";
 
 pub(super) async fn read(api: &kube::Client) -> Result<Record> {
     let map = Api::<ConfigMap>::namespaced(api.clone(), NAMESPACE).get_opt(CONFIG_MAP).await;
@@ -82,7 +80,8 @@ pub(super) fn note_vanished(record: &mut Record, repository: &str, backups: &[Ba
     };
     let runs = record.runs.iter_mut().filter(|run| run.repository == repository && run.error.is_none());
     // All at once, or each check would report the next older one.
-    let note = |run: &mut Run| run.error.insert(format!("backup {} {GONE}", run.name)).clone();
+    let note =
+        |run: &mut Run| run.error.insert(format!("backup {} is gone from the repository", run.name)).clone();
     Vec::from_iter(runs.take_while(|run| is_gone(run)).map(note)).into_iter().next()
 }
 
@@ -108,10 +107,10 @@ pub(super) fn require_newest(data_dir: &Path, location: &Location, backups: &[Ba
     refuse_hidden(note_vanished(&mut read_if_running(data_dir), &location.place.to_string(), backups))
 }
 
-/// Fails if a backup has been missed since the last check that passed. Its data would look unused.
+/// Fails if a backup has been missed since the last check.
 pub(super) fn require_none_missed(data_dir: &Path, location: &Location) -> Result<()> {
     let health = read_if_running(data_dir).repositories.remove(&location.place.to_string());
-    refuse_hidden(health.and_then(|health| health.check_error).filter(|fault| fault.ends_with(GONE)))
+    refuse_hidden(health.and_then(|health| health.missed))
 }
 
 /// Records what a command has found out about a repository, if a server runs here.
