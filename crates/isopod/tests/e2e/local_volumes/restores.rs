@@ -107,6 +107,14 @@ fn a_backup_names_the_claims_that_it_skips_and_one_claim_is_restored_in_place() 
     );
     it.kubectl("delete limitrange -n copy later")?;
     ensure!(it.exec("copy/cache-0", "ls /data")?.is_empty(), "an excluded claim starts empty");
+
+    it.kubectl("delete limitrange -n shop later")?;
+    it.kubectl("annotate -n shop pvc data-db-0 isopod.io/exclude-from-backup=true")?;
+    it.must(&format!("backup create {REPOSITORY}"))?;
+    it.kubectl("scale -n shop statefulset/db --replicas=0")?;
+    it.kubectl("wait -n shop pod/db-0 --for=delete --timeout=120s")?;
+    let restored = it.must(&restore)?;
+    ensure!(restored.contains("the newest backup that has shop/data-db-0 is"), "{restored}");
     Ok(())
 }
 

@@ -36,6 +36,22 @@ fn node_name(pod: &Pod) -> Option<&str> {
     (is_live(pod) && is_placed(pod)).then(|| pod.spec().node_name())
 }
 
+/// The first of the backups that was meant to have the files of these claims, or else the first.
+pub(super) fn newest_with<'a>(
+    repository: &Repository,
+    backups: &[&'a Backup],
+    claims: &[String],
+) -> Result<&'a Backup> {
+    for backup in backups {
+        let volumes = Manifest::read(repository, backup)?.volumes;
+        let has = |claim: &String| volumes.iter().any(|entry| entry.label() == *claim && !entry.is_unused);
+        if claims.iter().all(has) {
+            return Ok(backup);
+        }
+    }
+    Ok(backups[0])
+}
+
 /// `claims` are `NAMESPACE/NAME`; without any, it restores those that have lost their volume.
 pub(super) fn restore(
     cluster: &Cluster,

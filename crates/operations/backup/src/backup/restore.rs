@@ -91,10 +91,12 @@ pub(super) fn run(flags: &Flags, data_dir: &Path) -> Result<()> {
     let candidates = flags.selection.find(&backups, &covers, own.as_deref())?;
     let backup = match flags.namespace.as_deref().filter(|_| !only_volumes) {
         Some(name) => namespace::newest_with(&repository, &candidates, name)?,
+        None if !claims.is_empty() => claims::newest_with(&repository, &candidates, &claims)?,
         None => candidates[0],
     };
     if backup.name != candidates[0].name {
-        println!("the newest backup that has this namespace is {}, of {:.0}", backup.name, backup.time);
+        let what = if claims.is_empty() { "this namespace".to_owned() } else { claims.join(" and ") };
+        println!("the newest backup that has {what} is {}, of {:.0}", backup.name, backup.time);
     } else if flags.selection.is_latest() {
         println!("the newest backup is {}, of {:.0}", backup.name, backup.time);
     }
