@@ -5,10 +5,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use isopod_backoff::Backoff;
+use isopod_kv::alarm_request::AlarmAction;
 use isopod_kv::grpc::{TlsConfig, channels, connect, method, unary};
 use isopod_kv::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse, MemberPromoteRequest,
-    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, StatusResponse,
+    AlarmRequest, AlarmResponse, AlarmType, Member, MemberAddRequest, MemberAddResponse, MemberListRequest,
+    MemberListResponse, MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest,
+    MemberRemoveResponse, StatusResponse,
 };
 use isopod_pki::Pki;
 
@@ -119,6 +121,21 @@ impl Group {
 
     pub(crate) async fn promote(&self, id: u64) -> Result<(), isopod_kv::Error> {
         let _: MemberPromoteResponse = self.call(method::MEMBER_PROMOTE, MemberPromoteRequest { id }).await?;
+        Ok(())
+    }
+
+    /// Clears the CORRUPT alarms of these member IDs.
+    pub(crate) async fn clear_corruption(&self, ids: &[u64]) -> Result<(), isopod_kv::Error> {
+        let alarm = AlarmType::Corrupt as i32;
+        let request =
+            |action: AlarmAction, member_id| AlarmRequest { action: action as i32, member_id, alarm };
+        let raised: AlarmResponse = self.call(method::ALARM, request(AlarmAction::Get, 0)).await?;
+        for raised in
+            raised.alarms.iter().filter(|raised| raised.alarm == alarm && ids.contains(&raised.member_id))
+        {
+            let _: AlarmResponse =
+                self.call(method::ALARM, request(AlarmAction::Deactivate, raised.member_id)).await?;
+        }
         Ok(())
     }
 

@@ -167,7 +167,7 @@ pub fn remove<'a>(data_dir: &'a Path, name: &'a str) -> BoxFuture<'a, Result<Mem
     })
 }
 
-/// Removes `target`, which is one of `members`, unless that would lose quorum.
+/// Removes `target`, which is one of `members`, unless that would lose quorum. Its CORRUPT alarm goes with it.
 pub(crate) fn remove_member<'a>(
     members: &'a [MemberState],
     target: &'a MemberState,
@@ -181,7 +181,17 @@ pub(crate) fn remove_member<'a>(
         let failed = format!("failed to remove the etcd member {}", target.label());
         let group = Group::new(&hosts, tls);
         let removed = tokio::time::timeout(REMOVE_TIME_MAX, group.remove(target.id)).await;
-        removed.context(&failed)?.context(&failed)
+        removed.context(&failed)?.context(&failed)?;
+        // The alarm would block the token for a rejoin. The ID 0 says that no majority agrees, which ends with one member.
+        let ids: &[u64] = if members.len() == 2 { &[target.id, 0] } else { &[target.id] };
+        let cleared = async {
+            while group.clear_corruption(ids).await.is_err() {
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        // `isopod status` reports an alarm that stays.
+        let _ = tokio::time::timeout(ELECTION_MAX, cleared).await;
+        Ok(())
     })
 }
 

@@ -173,14 +173,10 @@ async fn server(report: &mut Report, data_dir: &Path, deadline: Instant) {
     let (api_result, (members, alarms)) = tokio::join!(ask_api(report, data_dir, deadline), store);
     report.api.error = api_result.err().map(|error| format_error(&error));
     report.lacks_store_checks |= is_clustered && alarms.is_none();
-    for alarm in alarms.into_iter().flatten() {
-        report.store.get_or_insert_default().add_corruption_alarm(&alarm);
-    }
-    let Some(members) = members else { return };
     // A firewall may hide members from this command only. A store that passes its health check has quorum.
     let passes = report.api.checks.iter().any(|check| check == "[+]etcd ok");
-    report.quorum = Some(passes || members::has_quorum(&members));
-    for member in members {
+    report.quorum = members.as_ref().map(|members| passes || members::has_quorum(members));
+    for member in members.into_iter().flatten() {
         report.members.push(MemberStatus {
             id: format!("{:x}", member.id),
             healthy: member.is_healthy(),
@@ -190,6 +186,9 @@ async fn server(report: &mut Report, data_dir: &Path, deadline: Instant) {
             name: member.label(),
             address: member.address,
         });
+    }
+    for alarm in alarms.into_iter().flatten() {
+        report.store.get_or_insert_default().add_corruption_alarm(&alarm, &report.members);
     }
 }
 

@@ -1,5 +1,6 @@
 //! The store's part of `isopod status`: its size, its quota and its alarms.
 
+use crate::report::MemberStatus;
 use serde::Serialize;
 use std::fmt;
 
@@ -45,8 +46,19 @@ impl StoreStatus {
     }
 
     /// Adds an alarm of the members' corruption check, in etcd's words.
-    pub(crate) fn add_corruption_alarm(&mut self, alarm: &str) {
-        let remedy = "run `isopod rejoin` on that member's server, and then `etcdctl alarm disarm`";
+    pub(crate) fn add_corruption_alarm(&mut self, alarm: &str, members: &[MemberStatus]) {
+        let id = alarm.strip_prefix("memberID:").and_then(|rest| rest.split(' ').next()?.parse::<u64>().ok());
+        let member = id.and_then(|id| members.iter().find(|member| member.id == format!("{id:x}")));
+        let remedy = match (id, member) {
+            (_, Some(MemberStatus { name, .. })) => format!(
+                "the data of {name} differs from the other servers', so run `isopod member remove {name}` on another \
+                 server, and then follow docs/rejoin-server.md"
+            ),
+            (Some(0), _) => "the servers' data differs, so compare it, remove all servers but the best with `isopod member \
+                             remove`, and then follow docs/rejoin-server.md"
+                .to_owned(),
+            _ => "if `isopod member list` no longer has that member, run `etcdctl alarm disarm`".to_owned(),
+        };
         self.alarms.push(format!("{}: {remedy}", alarm.trim()));
     }
 
@@ -96,7 +108,8 @@ mod tests {
         let mut full = StoreStatus::new("", "internal server error: memberID:1 alarm:NOSPACE\n");
         assert_eq!(full.to_string(), "size not reported, FULL");
         assert_eq!(full.alarms, ["memberID:1 alarm:NOSPACE"]);
-        full.add_corruption_alarm("memberID:2 alarm:CORRUPT ");
+        full.add_corruption_alarm("memberID:0 alarm:CORRUPT ", &[]);
         assert_eq!(full.to_string(), "size not reported, CORRUPT");
+        assert!(full.alarms[1].contains("remove all servers but the best"), "{}", full.alarms[1]);
     }
 }

@@ -91,7 +91,10 @@ pub trait File: Send + Sync {
 
 /// Another program has deleted a file that is being written.
 #[derive(Debug, thiserror::Error)]
-#[error("the file was deleted: save a snapshot before this process stops, and restore it")]
+#[error(
+    "the file was deleted: replace this member; only if no other member has the data, save a snapshot before this \
+     process stops, and restore it"
+)]
 pub(crate) struct Deleted;
 
 /// Whether an error says that the disk is full, or the user's quota of it.

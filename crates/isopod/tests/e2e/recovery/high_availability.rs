@@ -3,7 +3,11 @@
 use super::{Database, IMPORT, Machine, STATUS, TIMEOUT, join_agent, page, run_with_image};
 use crate::sandbox;
 use anyhow::{Context, Result, ensure};
+use isopod_kv::alarm_request::AlarmAction;
+use isopod_kv::grpc::method::ALARM;
+use isopod_kv::{AlarmRequest, AlarmType};
 use isopod_testkit::{Lan, until};
+use prost::Message;
 
 const VIP: &str = "192.168.77.100";
 
@@ -94,7 +98,8 @@ fn servers_are_rejoined_and_replaced_with_their_volumes() -> Result<()> {
     lan.set_connected(&third.host, false)?;
     drop(third);
     let [remove, create_token, join, list, restore, _verify] = page::commands("replace-machine.md", "Steps")?;
-    until("the member is removed", TIMEOUT, || first.run(&remove))?;
+    let said = until("the member is removed", TIMEOUT, || first.run(&remove))?;
+    ensure!(said.contains("Keep its Node if any machine will join as node-3"), "{said}");
     let token = until("a token is created", TIMEOUT, || first.last_line(&create_token))?;
     run_with_image(&new, &page::joining(&join, &first.url(), &token))?;
     let newest = first.last_line(&as_here(&list))?;
@@ -110,4 +115,61 @@ fn servers_are_rejoined_and_replaced_with_their_volumes() -> Result<()> {
     ensure!(status.contains(&format!("restart this server with --api-vip {VIP}")), "{status}");
     new.run(&format!("isopod down; isopod up --api-vip {VIP}"))?;
     check_all_members_serve([&first, &second, &new])
+}
+
+/// Raises a CORRUPT alarm, as a failed corruption check does. `member` is a row of `isopod member list`.
+fn raise_corruption_alarm(server: &Machine, member: &str) -> Result<()> {
+    let member_id = u64::from_str_radix(member.split_whitespace().nth(1).context("no ID")?, 16)?;
+    let request =
+        AlarmRequest { action: AlarmAction::Activate as i32, member_id, alarm: AlarmType::Corrupt as i32 };
+    let message = request.encode_to_vec();
+    std::fs::write(server.path("alarm"), [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat())?;
+    server
+        .run(&format!(
+            "cd /var/lib/isopod/pki; curl -sSfo /dev/null --http2 --cacert etcd/ca.crt --cert apiserver-etcd-client.crt \
+             --key apiserver-etcd-client.key -H content-type:application/grpc --data-binary @\"$HOME/alarm\" \
+             https://127.0.0.1:2379{ALARM}"
+        ))
+        .map(drop)
+}
+
+/// Waits until the status of a server has a problem with this text.
+fn wait_for_problem(server: &Machine, text: &str) -> Result<()> {
+    until("the status has the problem", TIMEOUT, || {
+        let status = server.try_run("isopod status")?;
+        ensure!(!status.ok && status.out.contains(text), "{status:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_advice_for_a_cut_off_or_diverged_server_keeps_the_other_servers_writes() -> Result<()> {
+    sandbox!();
+    let mut lan = Lan::new()?;
+    let ([first, second, third, agent], database) = cluster(&mut lan)?;
+    lan.set_connected(&third.host, false)?;
+    wait_for_problem(
+        &third,
+        "shows quorum on another server, only this one is cut off, so repair its network",
+    )?;
+    let refused = third.try_run("isopod member remove node-1")?;
+    ensure!(!refused.ok && refused.err.contains("if this server is cut off, use another"), "{refused:?}");
+    wait_for_problem(&first, "(node-3): start them or repair their network")?;
+    ensure!(first.try_run("isopod status")?.out.contains("2 of 3 healthy, quorum"));
+    first.run("kubectl create configmap meanwhile")?;
+    lan.set_connected(&third.host, true)?;
+    check_all_members_serve([&first, &second, &third])?;
+
+    raise_corruption_alarm(&first, &first.last_line("isopod member list")?)?;
+    wait_for_problem(
+        &first,
+        "run `isopod member remove node-3` on another server, and then follow docs/rejoin-server.md",
+    )?;
+    first.run("isopod member remove node-3")?;
+    let [create_token, rejoin, _verify] = page::commands("rejoin-server.md", "Steps")?;
+    let token = until("a token is created", TIMEOUT, || first.last_line(&create_token))?;
+    third.run(&page::joining(&rejoin, &first.url(), &token))?;
+    database.verify("a CORRUPT alarm", &[&first, &second, &third, &agent])?;
+    third.run("kubectl get configmap meanwhile")?;
+    check_all_members_serve([&first, &second, &third])
 }
