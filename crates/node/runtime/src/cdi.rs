@@ -65,6 +65,8 @@ struct DeviceNode {
     major: Option<u64>,
     minor: Option<u64>,
     file_mode: Option<u32>,
+    uid: Option<u32>,
+    gid: Option<u32>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -188,18 +190,49 @@ fn source(node: &DeviceNode, spare_dir: &Path, index: usize) -> Result<String, E
     Ok(path.to_string_lossy().into_owned())
 }
 
-/// Applies the edits of a container's CDI devices. Returns the hooks for its `config.json`.
+/// The edits that the CRI's configuration cannot express.
+#[derive(Debug, Default)]
+pub(crate) struct SpecEdits {
+    hooks: BTreeMap<String, Vec<Value>>,
+    nodes: Vec<DeviceNode>,
+}
+
+impl SpecEdits {
+    pub(crate) fn has_poststop_hook(&self) -> bool {
+        self.hooks.contains_key("poststop")
+    }
+
+    /// Edits an OCI spec. As with containerd, a device belongs to the container's user unless the CDI spec has an owner.
+    pub(crate) fn apply(&self, spec: &mut Value) {
+        if !self.hooks.is_empty() {
+            spec["hooks"] = json!(self.hooks);
+        }
+        let user = spec["process"]["user"].clone();
+        let devices = spec.pointer_mut("/linux/devices").and_then(Value::as_array_mut);
+        for device in devices.into_iter().flatten() {
+            let Some(node) = self.nodes.iter().rfind(|node| device["path"] == node.path) else { continue };
+            for (field, id) in [("uid", node.uid), ("gid", node.gid)] {
+                device[field] = id.map_or_else(|| user[field].clone(), Value::from);
+            }
+            if let Some(mode) = node.file_mode {
+                device["fileMode"] = (mode & 0o777).into();
+            }
+        }
+    }
+}
+
+/// Applies the edits of a container's CDI devices. Returns those for its `config.json`.
 pub(crate) fn inject(
     config: &mut ContainerConfig,
     directories: &[&Path],
     spare_dir: &Path,
-) -> Result<Option<Value>, Error> {
+) -> Result<SpecEdits, Error> {
+    let mut left = SpecEdits::default();
     if config.cdi_devices.is_empty() {
-        return Ok(None);
+        return Ok(left);
     }
     let names = config.cdi_devices.clone();
     let names: Vec<&str> = names.iter().map(|device| device.name.as_str()).collect();
-    let mut hooks: BTreeMap<String, Vec<Value>> = BTreeMap::new();
     for edits in wanted(&names, directories)? {
         if edits.intel_rdt.is_some() || !edits.net_devices.is_empty() {
             return Err(Error::invalid(
@@ -213,8 +246,9 @@ pub(crate) fn inject(
         }
         for node in edits.device_nodes {
             let host_path = source(&node, spare_dir, config.devices.len())?;
-            let permissions = node.permissions.unwrap_or_else(|| "rwm".to_owned());
-            config.devices.push(Device { host_path, container_path: node.path, permissions });
+            let permissions = node.permissions.clone().unwrap_or_else(|| "rwm".to_owned());
+            config.devices.push(Device { host_path, container_path: node.path.clone(), permissions });
+            left.nodes.push(node);
         }
         for edit in edits.mounts {
             config.mounts.push(mount(edit)?);
@@ -236,10 +270,10 @@ pub(crate) fn inject(
             if let Some(seconds) = hook.timeout {
                 oci_hook["timeout"] = seconds.into();
             }
-            hooks.entry(hook.hook_name).or_default().push(oci_hook);
+            left.hooks.entry(hook.hook_name).or_default().push(oci_hook);
         }
     }
-    Ok((!hooks.is_empty()).then(|| json!(hooks)))
+    Ok(left)
 }
 
 #[cfg(test)]
@@ -283,7 +317,7 @@ mod tests {
         std::fs::write(
             first.path().join("a.yaml"),
             "cdiVersion: 0.6.0\nkind: x.com/gpu\ndevices:\n- name: zero\n  containerEdits:\n    env: [OLD=1]\n\
-             - name: one\n  containerEdits:\n    env: [GPU=1]\n    deviceNodes: [{path: /dev/gpu1, hostPath: /dev/null}]\n\
+             - name: one\n  containerEdits:\n    env: [GPU=1]\n    deviceNodes: [{path: /dev/gpu1, hostPath: /dev/null, gid: 44, fileMode: 432}]\n\
              containerEdits:\n  env: [ALL=1]\n  mounts: [{hostPath: /lib/x, containerPath: /x, options: [ro, rbind]}]\n",
         )
         .unwrap();
@@ -294,7 +328,14 @@ mod tests {
         std::fs::write(second.path().join("broken.json"), "{").unwrap();
 
         let mut config = container(&["x.com/gpu=one"]);
-        assert_eq!(inject(&mut config, &dirs, &spare).unwrap(), None);
+        let spec = |uid, gid, mode| {
+            let other = json!({"path": "/dev/other", "uid": 0, "gid": 6});
+            let devices = [json!({"path": "/dev/gpu1", "uid": uid, "gid": gid, "fileMode": mode}), other];
+            json!({"process": {"user": {"uid": 1000, "gid": 1000}}, "linux": {"devices": devices}})
+        };
+        let mut edited = spec(0, 0, 0o666);
+        inject(&mut config, &dirs, &spare).unwrap().apply(&mut edited);
+        assert_eq!(edited, spec(1000, 44, 0o660));
         let envs: Vec<String> = config
             .envs
             .iter()
@@ -307,9 +348,9 @@ mod tests {
 
         // The same device in the later directory wins.
         let mut config = container(&["x.com/gpu=zero"]);
-        let hooks = inject(&mut config, &dirs, &spare).unwrap();
+        inject(&mut config, &dirs, &spare).unwrap().apply(&mut edited);
         let wanted = json!({"createContainer": [{"path": "/bin/hook", "args": ["hook", "a"], "env": []}]});
-        assert_eq!(hooks, Some(wanted));
+        assert_eq!(edited["hooks"], wanted);
         assert!(config.envs.iter().any(|env| env.key == "NEW"));
         assert_eq!(config.linux.unwrap().security_context.unwrap().supplemental_groups, [44]);
 

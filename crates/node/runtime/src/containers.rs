@@ -129,7 +129,7 @@ impl Inner {
             std::fs::create_dir(dir).what(|| format!("create {}", dir.display()))?;
         }
         let mut config = config.clone();
-        let hooks = cdi::inject(&mut config, &cdi::DIRECTORIES.map(Path::new), &bundle.join("cdi"))?;
+        let cdi_edits = cdi::inject(&mut config, &cdi::DIRECTORIES.map(Path::new), &bundle.join("cdi"))?;
         let config = &config;
         let image_config = store.config(image)?;
         let oci_runtime = self.oci_runtime(sandbox)?;
@@ -211,13 +211,11 @@ impl Inner {
                 annotations.remove("io.kubernetes.cri.container-type");
             }
         }
-        if let Some(hooks) = hooks {
-            // An external OCI runtime runs them itself.
-            if oci_runtime.is_none() && hooks.get("poststop").is_some() {
-                let due = bundle.join(crate::shim::POSTSTOP_DUE);
-                std::fs::write(&due, "").what(|| format!("create {}", due.display()))?;
-            }
-            spec["hooks"] = hooks;
+        cdi_edits.apply(&mut spec);
+        // An external OCI runtime runs them itself.
+        if oci_runtime.is_none() && cdi_edits.has_poststop_hook() {
+            let due = bundle.join(crate::shim::POSTSTOP_DUE);
+            std::fs::write(&due, "").what(|| format!("create {}", due.display()))?;
         }
         if let Some(profile) = AppArmor::of_machine().profile(&security)? {
             spec["process"]["apparmorProfile"] = json!(profile);
