@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use isopod_api::kind::ApiObject as _;
 use isopod_api::view::View;
 use isopod_api::view::apps::StatefulSetStatus;
 use isopod_api::view::core::Pod;
@@ -10,7 +11,7 @@ use super::Pass;
 use super::pod::revision_of;
 use crate::int_or_percent::scaled;
 use crate::meta::Meta as _;
-use crate::plan::Plan;
+use crate::plan::{Action, Plan, Write};
 
 impl Pass<'_> {
     /// Deletes pods of older revisions: one, or with `several` as many as `maxUnavailable` allows.
@@ -20,7 +21,11 @@ impl Pass<'_> {
         let next =
             if several { self.outdated(lowest) } else { self.next_outdated(lowest).into_iter().collect() };
         for pod in next {
-            plan.push(self.delete(&pod));
+            // With the policy `Parallel`, the scaling of this pass deletes a finished pod too.
+            let is_deletion = |action: &Action| matches!(&action.write, Write::Delete { uid, .. } if uid.as_deref() == Some(pod.uid()));
+            if !plan.actions().any(is_deletion) {
+                plan.push(self.delete(&pod));
+            }
             // Without a partition, this count decides from which revision the pod is created again.
             if revision_of(&pod) == self.current.name {
                 self.status

@@ -319,6 +319,19 @@ fn parallel_updates_replace_unavailable_pods_first_and_charge_them_to_the_budget
 }
 
 #[test]
+fn a_parallel_update_deletes_a_failed_pod_once() {
+    for max_unavailable in [false, true] {
+        let mut w = world(json!({"podManagementPolicy": "Parallel"}));
+        w.max_unavailable = max_unavailable;
+        w.settle();
+        w.update("v2");
+        w.plan().actions().for_each(|action| w.write(&action.write));
+        w.pods.get_mut("db-2").unwrap().status_mut().set(PodStatus::PHASE, PodPhase::Failed);
+        assert_eq!(w.next().matches("delete pods/db-2").count(), 1);
+    }
+}
+
+#[test]
 fn event_messages_start_in_lower_case_only_in_v1_34() {
     isopod_testkit::own_process!();
     for (release, verb) in [(Release::V1_34, "create"), (Release::V1_35, "Create")] {
