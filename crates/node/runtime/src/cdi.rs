@@ -171,6 +171,7 @@ fn source(node: &DeviceNode, spare_dir: &Path, index: usize) -> Result<String, E
     let kind = match node.kind.as_deref() {
         Some("b") => SFlag::S_IFBLK,
         Some("c" | "u") => SFlag::S_IFCHR,
+        Some("p") => return Err(Error::invalid("CDI device injection failed: FIFOs are not supported")),
         _ => return Ok(on_host),
     };
     let Some(major) = node.major.filter(|major| *major != 0) else { return Ok(on_host) };

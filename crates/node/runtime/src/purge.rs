@@ -57,6 +57,9 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
             unmount(&dir.join(USERNS))?;
         }
     }
+    for bundle in directories(&bundles(state)).unwrap_or_default() {
+        crate::shim::run_poststop(&bundle.file_name().unwrap_or_default().to_string_lossy(), &bundle);
+    }
     unmount(&bundles(state))?;
     for dir in directories(&root.join("containers")).unwrap_or_default() {
         for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::memfd::{MFdFlags, memfd_create};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use oci_spec::runtime::{ContainerState, Hook, Spec, State};
 
 use super::fork::open_pidfd;
@@ -21,6 +23,8 @@ use super::fork::open_pidfd;
 pub(crate) const POSTSTOP_DUE: &str = "poststop-due";
 /// How much of the end of a failed hook's output is reported.
 const OUTPUT_BYTES_MAX: u64 = 512;
+/// For a hook without a timeout. It ends before the runtime gives the start up, so that the error names the hook.
+const DEFAULT_TIMEOUT: Duration = crate::client::START_TIMEOUT.saturating_sub(Duration::from_secs(10));
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HookError {
@@ -32,8 +36,8 @@ pub(super) enum HookError {
     Failed(i32, String),
     #[error("hook command was killed by a signal")]
     Killed,
-    #[error("hook command did not finish within {0:?}")]
-    TimedOut(Duration),
+    #[error("hook command did not finish within {0:?}{1}")]
+    TimedOut(Duration, String),
 }
 
 /// Runs the poststop hooks of a container that has ended, once. As the OCI spec says, a failure is only logged.
@@ -74,13 +78,22 @@ pub(super) fn run(hook: &Hook, state: &State) -> Result<(), HookError> {
     serde_json::to_writer(&input, state).map_err(std::io::Error::from)?;
     input.rewind()?;
     command.stdin(input).stdout(output.try_clone()?).stderr(output.try_clone()?);
-    let mut child = command.spawn().map_err(|error| HookError::Execute(hook.path().clone(), error))?;
-    let finished = await_exit(&child, hook.timeout());
-    if finished.is_err() {
+    let spawned = command.process_group(0).spawn();
+    let mut child = spawned.map_err(|error| HookError::Execute(hook.path().clone(), error))?;
+    let timeout = hook
+        .timeout()
+        .and_then(|seconds| seconds.try_into().ok())
+        .map_or(DEFAULT_TIMEOUT, Duration::from_secs);
+    let has_ended = ends_within(&child, timeout);
+    if !matches!(has_ended, Ok(true)) {
+        // The hook may have left its process group.
+        let _ = killpg(Pid::from_raw(child.id().cast_signed()), Signal::SIGKILL);
         child.kill()?;
     }
     let status = child.wait()?;
-    finished?;
+    if !has_ended? {
+        return Err(HookError::TimedOut(timeout, end_of(&output)?));
+    }
     match status.code() {
         Some(0) => Ok(()),
         Some(code) => Err(HookError::Failed(code, end_of(&output)?)),
@@ -96,21 +109,15 @@ fn end_of(output: &File) -> std::io::Result<String> {
     Ok(if end.is_empty() { String::new() } else { format!(": {}", String::from_utf8_lossy(&end).trim()) })
 }
 
-/// Returns at once if the hook has no timeout.
-fn await_exit(child: &Child, timeout_seconds: Option<i64>) -> Result<(), HookError> {
-    let Some(timeout) = timeout_seconds.and_then(|seconds| seconds.try_into().ok()).map(Duration::from_secs)
-    else {
-        return Ok(());
-    };
-    let process = open_pidfd(child.id().cast_signed()).map_err(std::io::Error::from)?;
+fn ends_within(child: &Child, timeout: Duration) -> std::io::Result<bool> {
+    let process = open_pidfd(child.id().cast_signed())?;
     let begin = Instant::now();
     loop {
         let left = PollTimeout::try_from(timeout.saturating_sub(begin.elapsed())).unwrap_or(PollTimeout::MAX);
         match poll(&mut [PollFd::new(process.as_fd(), PollFlags::POLLIN)], left) {
-            Ok(0) => return Err(HookError::TimedOut(timeout)),
-            Ok(_) => return Ok(()),
+            Ok(ready) => return Ok(ready > 0),
             Err(nix::Error::EINTR) => {}
-            Err(error) => return Err(std::io::Error::from(error).into()),
+            Err(error) => return Err(error.into()),
         }
     }
 }
@@ -155,6 +162,26 @@ mod tests {
         assert!(inherits("created", json!({})));
         assert!(!inherits("created", json!({"env": []})));
         assert!(!inherits("creating", json!({})));
+    }
+
+    #[test]
+    fn a_timeout_ends_the_children_of_a_hook_and_reports_its_output() {
+        let lock = tempfile::NamedTempFile::new().unwrap();
+        let script = format!(
+            "/usr/bin/flock {} /bin/sh -c 'echo waiting; /bin/sleep 3600'; true",
+            lock.path().display()
+        );
+        let error = run_script(&script, "creating", json!({"timeout": 3})).unwrap_err();
+        assert_eq!(error, "hook command did not finish within 3s: waiting");
+        assert!(
+            Command::new("flock")
+                .args(["--timeout", "60"])
+                .arg(lock.path())
+                .arg("true")
+                .status()
+                .unwrap()
+                .success()
+        );
     }
 
     #[test]

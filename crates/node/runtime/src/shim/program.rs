@@ -104,6 +104,10 @@ impl Program {
             // SAFETY: a C string, and a null-terminated array of them.
             unsafe { libc::execv(file.as_ptr(), self.args.pointers.as_ptr()) };
             match nix::Error::last() {
+                // The file is there, so its interpreter is not.
+                error @ nix::Error::ENOENT if nix::sys::stat::stat(file.as_c_str()).is_ok() => {
+                    return format!("exec {}: {}", file.to_string_lossy(), describe(error));
+                }
                 error if name.contains('/') => {
                     return format!("exec: {name:?}: stat {name}: {}: unknown", describe(error));
                 }
@@ -131,6 +135,21 @@ fn describe(error: nix::Error) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_script_without_its_interpreter_is_not_reported_as_missing() {
+        let dir = tempfile::tempdir().unwrap();
+        let [script, missing] = ["script", "missing"].map(|name| dir.path().join(name).display().to_string());
+        // No descriptor of this process may have the script open for writing, which a fork would inherit.
+        let write = format!(r"printf '#!/bin/sh\r\n' > {script}; chmod +x {script}");
+        assert!(std::process::Command::new("sh").args(["-c", &write]).status().unwrap().success());
+        let environment = Environment::new([("PATH", dir.path().to_str().unwrap())].into_iter()).unwrap();
+        let error = |name: &str| Program::new(&[name.to_owned()], &environment).unwrap().execute();
+        for name in [&script, "script"] {
+            assert_eq!(error(name), format!("exec {script}: no such file or directory"));
+        }
+        assert!(error(&missing).contains(&format!("stat {missing}: no such file")));
+    }
 
     #[test]
     fn a_later_variable_replaces_an_earlier_one_in_its_place() {

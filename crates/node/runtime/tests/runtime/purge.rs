@@ -71,6 +71,26 @@ async fn purge_finds_shims_by_pid_file_or_record_even_through_a_symlink() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn stop_all_runs_the_poststop_hooks_of_running_containers() {
+    let node = Node::new().await;
+    let (root, state) = (node.config.root.clone(), node.config.state.clone());
+    let sandbox = node.run_sandbox(&node.sandbox("pod")).await;
+    let id = node.create(&sandbox, container("server", "exec sleep 1000")).await;
+    node.start(&id).await;
+    // As a CDI device adds it, whose spec would be in a directory of the host.
+    let (bundle, ran) = (state.join("c").join(&id), root.join("ran"));
+    let hook = serde_json::json!({"path": "/bin/touch", "args": ["touch", ran]});
+    let spec = serde_json::json!({"ociVersion": "1.0.2", "hooks": {"poststop": [hook]}});
+    std::fs::write(bundle.join("config.json"), spec.to_string()).unwrap();
+    std::fs::write(bundle.join("poststop-due"), "").unwrap();
+    node.runtime.close();
+
+    kill_containers(&root, &state, Pods::OnPodNetwork).await.unwrap();
+    stop_all(&root, &state).unwrap();
+    assert!(ran.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn exit_status_seen_only_by_the_shim_survives_stop_all() {
     let mut node = Node::new().await;
     let (root, state) = (node.config.root.clone(), node.config.state.clone());
