@@ -1,5 +1,6 @@
 //! Why a node cannot create a pod's containers.
 
+pub(super) mod device_failed;
 pub(super) mod memory_unit;
 mod mount_failed;
 mod not_created;

@@ -5,11 +5,11 @@ use crate::workloads::case::Case;
 use crate::workloads::text::quote;
 
 pub(super) fn explain(case: &Case, reported: &str) -> Step {
-    case.problem(
-        "MountFailed",
-        format!("a volume cannot be mounted: {}", quote(reported)),
-        "correct the volume, or create what it refers to",
-    )
+    let hint = match reported.contains("is not mounted at") {
+        true => "mount that disk on the pod's node",
+        false => "correct the volume, or create what it refers to",
+    };
+    case.problem("MountFailed", format!("a volume cannot be mounted: {}", quote(reported)), hint)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use isopod_api::view::View;
 use isopod_rules::pod::is_terminal;
 
-use super::{mount_failed, runs_as_root, sandbox_failed, wrong_architecture};
+use super::{device_failed, mount_failed, runs_as_root, sandbox_failed, wrong_architecture};
 use crate::Step;
 use crate::workloads::case::{Case, members};
 use crate::workloads::scope::{condition, seen};
@@ -20,6 +20,7 @@ pub(super) fn check(case: &Case) -> Option<Step> {
             "" | "ContainerCreating" | "PodInitializing" | "CrashLoopBackOff" | "ContainerStatusUnknown" => {}
             _ => {
                 return wrong_architecture::check(case, waiting.message(), &message)
+                    .or_else(|| device_failed::check(case, &member, waiting.message()))
                     .or_else(|| runs_as_root::check(case, &member, waiting.message()))
                     .or_else(|| {
                         Some(case.problem(

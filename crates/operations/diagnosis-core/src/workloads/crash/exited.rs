@@ -3,6 +3,7 @@
 use isopod_api::view::View;
 use isopod_api::view::core::ContainerStateTerminated;
 
+use super::not_started::{FIND_INTERPRETER, lacks_interpreter};
 use crate::Step;
 use crate::workloads::case::{Case, Member};
 use crate::workloads::text::tail;
@@ -28,6 +29,10 @@ pub(super) fn explain(
             ": its program is for another architecture, or a script without `#!`",
             "build the image for the node's architecture, or add the script's first line",
         ),
+        // runc reports it in the container's log.
+        _ if last.starts_with("exec ") && lacks_interpreter(&last) => {
+            ("CommandNotFound", ": the image lacks its program's interpreter", FIND_INTERPRETER)
+        }
         127 if last.contains("not found") => (
             "CommandNotFound",
             ": a command was not found",

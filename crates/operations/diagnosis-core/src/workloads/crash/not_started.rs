@@ -2,11 +2,24 @@
 
 use crate::Step;
 use crate::workloads::case::{Case, Member};
+use crate::workloads::configuration::device_failed;
 use crate::workloads::text::{between, quote};
+
+const NO_INTERPRETER: &str = "its program is there, but the image lacks the program's interpreter";
+pub(super) const FIND_INTERPRETER: &str =
+    "check a script's `#!` line, which must not end in CRLF, or build a binary for the image's C library";
+
+/// Whether the kernel has refused to execute a file that the runtime has found.
+pub(super) fn lacks_interpreter(message: &str) -> bool {
+    between(message, "exec ", ": no such file or directory").is_some_and(|path| path.starts_with(['/', '.']))
+}
 
 pub(super) fn check(case: &Case, member: &Member, reason: &str, message: &str) -> Option<Step> {
     if !matches!(reason, "StartError" | "ContainerCannotRun") {
         return None;
+    }
+    if let Some(problem) = device_failed::check(case, member, message) {
+        return Some(problem);
     }
     let program = between(message, "exec: \"", "\"");
     let (cause, text, hint) = match program {
@@ -20,6 +33,9 @@ pub(super) fn check(case: &Case, member: &Member, reason: &str, message: &str) -
             "its program is for another architecture, or a script without `#!`".to_owned(),
             "build the image for the node's architecture, or add the script's first line",
         ),
+        None if lacks_interpreter(message) => {
+            ("CommandNotFound", NO_INTERPRETER.to_owned(), FIND_INTERPRETER)
+        }
         Some(program) if message.contains("not found") || message.contains("no such file") => {
             let hint = if program.contains(' ') {
                 "`command` is a list: give each argument its own item, or use `sh -c`"
@@ -51,6 +67,20 @@ mod tests {
     use isopod_api::json;
 
     use crate::workloads::examples::{crashed, survey};
+
+    #[test]
+    fn a_missing_interpreter_is_told_from_a_missing_program() {
+        let message = "failed to create task for container: exec /run.sh: no such file or directory";
+        let answer = survey([crashed(json!({}), "StartError", 128, message)]);
+        assert!(answer.contains("lacks the program's interpreter") && answer.contains("CRLF"), "{answer}");
+    }
+
+    #[test]
+    fn a_failed_hook_of_a_device_is_not_blamed_on_the_pod() {
+        let message = "run createContainer hook: hook command exited with non-zero exit code: 3";
+        let answer = survey([crashed(json!({}), "StartError", 128, message)]);
+        assert!(answer.contains("DeviceFailed") && !answer.contains("delete it"), "{answer}");
+    }
 
     #[test]
     fn arguments_in_the_command_are_recognized() {
