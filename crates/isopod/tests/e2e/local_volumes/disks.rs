@@ -40,6 +40,11 @@ fn no_volume_is_created_or_counts_as_deleted_while_the_disk_is_not_mounted() -> 
     let status = run(&mut it.cluster.isopod_command(&["status"], &[]), None)?;
     let problem = format!("on node {}, the disk of", it.server);
     ensure!(!status.ok && status.out.contains(&problem) && !status.out.contains("has lost"), "{status:?}");
+    it.refuses(&format!("backup restore latest --lost-volumes --dry-run {REPOSITORY}"), "is not mounted at")?;
+    ensure!(!it.must("volume list")?.contains("Lost"));
+    until("the hint is to mount the disk", TIMEOUT, || {
+        it.refuses("why -n shop pod/new-0", "mount that disk")
+    })?;
     ensure!(directories(&data).is_empty() && it.kubectl("get pv -o name")?.lines().count() == 3);
 
     shell(&data, mount)?;

@@ -93,7 +93,7 @@ fn is_on_read_only_filesystem(path: &Path) -> bool {
         .is_some_and(|mount| mount.has_option("ro") || mount.has_option("emergency_ro"))
 }
 
-async fn await_unmounts(cx: &Context, paths: &[PathBuf], limit: Duration) -> io::Result<()> {
+pub(super) async fn await_unmounts(cx: &Context, paths: &[PathBuf], limit: Duration) -> io::Result<()> {
     let begun = Instant::now();
     while paths.iter().any(|path| local_mount::is_used_by_pods(&cx.config.data_dir, path)) {
         if begun.elapsed() > limit {

@@ -12,10 +12,12 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use isopod_client::Clock;
 use isopod_cri::RuntimeService;
 use isopod_dir_tree::transfer::{HardLinks, Hashes, Incoming, KnownFiles, Receiver, Sender, Tree};
+use isopod_host::disk::Disk;
 use isopod_local_volume::messages::{
     CopyOptions, DEFAULT_FREEZE_SECONDS_MAX, ReadOptions, ReadReport, ReceiveOptions, ReplaceOptions, State,
     StateOptions, Writers,
@@ -28,10 +30,12 @@ use crate::pods::Pods;
 use crate::volumes;
 use crate::volumes::local::{self, incoming_directory};
 use crate::volumes::{local_mount, mounts};
-use capture::capture;
+use capture::{await_unmounts, capture};
 
 /// The file in the staging directory that names the frozen cgroups.
 const NOTE: &str = "frozen";
+/// A pod that was deleted without a grace period has its volumes for a few more seconds.
+const UNMOUNT_TIME_MAX: Duration = Duration::from_secs(15);
 
 /// The dependencies of volume transfers.
 #[derive(isopod_thread_safe::ThreadSafe)]
@@ -69,6 +73,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send
 
 fn existing(root: &Path, name: &str) -> io::Result<PathBuf> {
     let path = local::directory(root, name)?;
+    Disk::of(root).require()?;
     match path.try_exists()? {
         true => Ok(path),
         false => Err(io::Error::new(io::ErrorKind::NotFound, format!("{} is missing", path.display()))),
@@ -93,6 +98,8 @@ pub(crate) async fn state(cx: &Context, name: &str, options: StateOptions) -> io
     let (root, name) = (cx.config.local_volume_dir.clone(), name.to_owned());
     blocking(move || {
         let (path, incoming) = (local::directory(&root, &name)?, incoming_directory(&root, &name));
+        // A volume on a disk that is not mounted must not pass for a lost or unused one.
+        Disk::of(&root).require()?;
         let mut state = State { exists: path.try_exists()?, ..State::default() };
         state.was_mounted = local::claim_file(&root, &name).try_exists()?;
         state.available_bytes = local::available_bytes(&root);
@@ -123,6 +130,8 @@ pub(crate) async fn remove(cx: &Context, name: &str) -> io::Result<()> {
 pub(crate) async fn replace(cx: &Context, name: &str, options: ReplaceOptions) -> io::Result<String> {
     let (root, data_dir) = (cx.config.local_volume_dir.clone(), cx.config.data_dir.clone());
     let path = local::directory(&root, name)?;
+    // The check under the lock reports a mount that stays.
+    let _ = await_unmounts(cx, std::slice::from_ref(&path), UNMOUNT_TIME_MAX).await;
     let aside = root.join(format!(".replaced-{}", cx.clock.now().strftime("%Y%m%dT%H%M%S%.3fZ"))).join(name);
     let (lock, record) = (cx.volumes.local_locks.lock(name).await, local::claim_file(&root, name));
     blocking(move || {

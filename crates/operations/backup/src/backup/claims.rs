@@ -14,6 +14,7 @@ use isopod_client::Api;
 use isopod_client::api_error::{has_code, is_conflict};
 use isopod_local_volume::Move;
 use isopod_local_volume::messages::ReplaceOptions;
+use isopod_rules::node::is_ready;
 use kube::api::{DeleteParams, PostParams};
 use sha2::{Digest, Sha256};
 
@@ -36,7 +37,7 @@ fn node_name(pod: &Pod) -> Option<&str> {
     (is_live(pod) && is_placed(pod)).then(|| pod.spec().node_name())
 }
 
-/// The first of the backups that was meant to have the files of these claims, or else the first.
+/// The first of the backups that has saved the files of these claims, even if it has lost them since, or else the first.
 pub(super) fn newest_with<'a>(
     repository: &Repository,
     backups: &[&'a Backup],
@@ -44,7 +45,9 @@ pub(super) fn newest_with<'a>(
 ) -> Result<&'a Backup> {
     for backup in backups {
         let volumes = Manifest::read(repository, backup)?.volumes;
-        let has = |claim: &String| volumes.iter().any(|entry| entry.label() == *claim && !entry.is_unused);
+        let has = |claim: &String| {
+            volumes.iter().any(|entry| entry.label() == *claim && !entry.is_unused && entry.error.is_none())
+        };
         if claims.iter().all(has) {
             return Ok(backup);
         }
@@ -69,7 +72,9 @@ pub(super) fn restore(
     }
     let (mut targets, mut lacking) = (Vec::new(), 0);
     for volume in volumes.iter().filter(|volume| claims.is_empty() || claims.contains(&volume.label())) {
-        match target(cluster, backup, &manifest, volume, claims.is_empty()).with_context(|| volume.label()) {
+        match target(cluster, &nodes, backup, &manifest, volume, claims.is_empty())
+            .with_context(|| volume.label())
+        {
             Err(error) if claims.is_empty() => {
                 eprintln!("warning: {}", format_error(&error));
                 lacking += 1;
@@ -107,6 +112,7 @@ pub(super) fn restore(
 /// `None` if only a lost volume is wanted, and it is not one.
 fn target<'a>(
     cluster: &Cluster,
+    nodes: &[Node],
     backup: &'a Backup,
     manifest: &Manifest,
     volume: &'a Volume,
@@ -116,8 +122,11 @@ fn target<'a>(
         .has_node
         .then(|| wait(cluster::state(&cluster.node(&volume.node), &volume.name, None)))
         .transpose();
-    let has_directory =
-        state.context("if its node is gone for good, delete the Node")?.is_some_and(|state| state.exists);
+    let state = match nodes.iter().any(|node| node.name() == volume.node && is_ready(node)) {
+        true => state?,
+        false => state.context("start its node or, only if that is gone for good, delete the Node")?,
+    };
+    let has_directory = state.is_some_and(|state| state.exists);
     let is_new = DirectoryState::of(&volume.object) == Some(DirectoryState::Pending);
     if only_lost && (has_directory || volume.has_node && is_new) {
         return Ok(None);
