@@ -54,8 +54,11 @@ pub fn run(args: MemberArgs) -> LocalBoxFuture<'static, Result<()>> {
                 );
                 if !removed.name.is_empty() {
                     println!(
-                        "Keep its Node if any machine will join as {0}, which then takes the Node over. Otherwise move or \
-                         restore its volumes, and then run: kubectl delete node {0}",
+                        "Keep its Node if any machine will join as {0}, which then takes the Node over.\n\
+                         Otherwise, if that machine has volumes and still works, run `isopod rejoin` on it and then \
+                         `isopod volume move --from {0}`.\n\
+                         Then run `kubectl delete node {0}`; volumes that are still there can only be restored from a \
+                         backup, with `isopod backup restore latest --lost-volumes`.",
                         removed.name
                     );
                 }

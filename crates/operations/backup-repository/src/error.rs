@@ -61,7 +61,8 @@ pub enum Error {
     /// The backups of these names lack data.
     #[error(
         "the repository is damaged, and these backups cannot be restored: {}; the storage may only be hiding files, \
-         so run `isopod backup check` later; then put the lost files back, or remove these backups with `isopod backup delete`",
+         so run `isopod backup check` later; then put the lost files back or, only if they are gone for good, \
+         remove these backups with `isopod backup delete`",
         .0.join(" ")
     )]
     DamagedBackups(Vec<String>),

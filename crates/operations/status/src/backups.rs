@@ -63,8 +63,9 @@ fn status(record: &Record, now: Timestamp) -> Option<BackupStatus> {
         status.problems.extend(
             crate::assess::names(health.damaged_backups.iter().map(String::as_str).collect()).map(|names| {
                 format!(
-                    "backups in {repository} are damaged ({names}): run `isopod backup check` on that \
-                     repository, and remove the backups that it lists with `isopod backup delete`"
+                    "backups in {repository} are damaged ({names}): the storage may only be hiding files, so run \
+                     `isopod backup check` on that repository later; only if their files are lost for good, remove these \
+                     backups with `isopod backup delete`"
                 )
             }),
         );
@@ -112,5 +113,6 @@ mod tests {
         assert_eq!(problems(&record, 9), [""; 0]);
         record.repositories.entry("/new".into()).or_default().damaged_backups = vec!["first".into()];
         assert!(problems(&record, 9)[0].starts_with("backups in /new are damaged (first)"));
+        assert!(problems(&record, 9)[0].contains("only if their files are lost for good, remove"));
     }
 }

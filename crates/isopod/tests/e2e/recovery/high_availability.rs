@@ -146,7 +146,7 @@ fn wait_for_problem(server: &Machine, text: &str) -> Result<()> {
 fn the_advice_for_a_cut_off_or_diverged_server_keeps_the_other_servers_writes() -> Result<()> {
     sandbox!();
     let mut lan = Lan::new()?;
-    let ([first, second, third, agent], database) = cluster(&mut lan)?;
+    let ([first, second, third, agent], mut database) = cluster(&mut lan)?;
     lan.set_connected(&third.host, false)?;
     wait_for_problem(
         &third,
@@ -165,11 +165,23 @@ fn the_advice_for_a_cut_off_or_diverged_server_keeps_the_other_servers_writes() 
         &first,
         "run `isopod member remove node-3` on another server, and then follow docs/rejoin-server.md",
     )?;
-    first.run("isopod member remove node-3")?;
+    let said = first.run("isopod member remove node-3")?;
+    ensure!(said.contains("run `isopod rejoin` on it and then `isopod volume move --from node-3`"), "{said}");
     let [create_token, rejoin, _verify] = page::commands("rejoin-server.md", "Steps")?;
     let token = until("a token is created", TIMEOUT, || first.last_line(&create_token))?;
     third.run(&page::joining(&rejoin, &first.url(), &token))?;
     database.verify("a CORRUPT alarm", &[&first, &second, &third, &agent])?;
     third.run("kubectl get configmap meanwhile")?;
-    check_all_members_serve([&first, &second, &third])
+    check_all_members_serve([&first, &second, &third])?;
+
+    // The rest of the advice of `member remove`.
+    let spare = Machine::boot(&mut lan, "node-5")?;
+    join_agent(&spare, &first)?;
+    first.run("isopod volume move --from node-3; kubectl delete node node-3")?;
+    database
+        .replicas
+        .iter_mut()
+        .filter(|(node, _)| node == "node-3")
+        .for_each(|(node, _)| *node = "node-5".into());
+    database.verify("a removal", &[&first, &second, &agent, &spare])
 }
