@@ -14,9 +14,9 @@ const SECRET_KEY: &str = "secret/of+the=test";
 /// A folder with everything that needs escaping, and the same in a URL.
 const FOLDER: (&str, &str) = ("a b+c&d=e%f/\u{fc}~'(x)<y>", "a%20b%2Bc%26d%3De%25f/%C3%BC~%27%28x%29%3Cy%3E");
 
-/// SeaweedFS has sockets at fixed paths in /tmp, so it gets its own.
-const START: &str = r#"mount -t tmpfs tmp /tmp; echo "$1" > /tmp/s3.json
-exec "$0" server -dir=/tmp -ip=127.0.0.1 -s3 -s3.config=/tmp/s3.json -s3.port.iceberg=0 -volume.max=40 \
+/// SeaweedFS has sockets at fixed paths in /tmp, so it gets its own, which hides a checkout below /tmp.
+const START: &str = r#"exec 3< "$0"; mount -t tmpfs tmp /tmp; cd /tmp; echo "$1" > s3.json
+exec /proc/self/fd/3 server -dir=/tmp -ip=127.0.0.1 -s3 -s3.config=/tmp/s3.json -s3.port.iceberg=0 -volume.max=40 \
     -master.volumeSizeLimitMB=64 -master.raftHashicorp -master.electionTimeout=100ms -master.heartbeatInterval=50ms"#;
 
 struct SeaweedFs(Child);
