@@ -29,7 +29,7 @@ fn main() -> Result<()> {
     let path = std::env::var_os("PATH").context("PATH")?;
     let kubectl = std::env::split_paths(&path).map(|dir| dir.join("kubectl")).find(|file| file.is_file());
     std::fs::copy(kubectl.context("kubectl is not in PATH")?, file("kubectl"))?;
-    for name in ["run", "pods.yaml"] {
+    for name in ["run", "pods.yaml", "conflicting.yaml"] {
         std::fs::copy(root.join("crates/isopod/tests/selinux").join(name), file(name))?;
     }
     std::fs::rename(busybox("test.local/busybox:1")?.write(dir.path())?, file("busybox.tar"))?;

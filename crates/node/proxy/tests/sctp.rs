@@ -45,8 +45,9 @@ fn main() {
     let file = |name: &str| directory.path().join(name);
     std::fs::copy(std::env::current_exe().unwrap(), file("sctp")).unwrap();
     std::fs::write(file("programs"), "/usr/sbin/nft\n/usr/sbin/ip\n").unwrap();
-    std::fs::write(file("run"), format!("#!/bin/sh\nmodprobe sctp && exec /test/sctp {INSIDE} 2>&1\n"))
-        .unwrap();
+    // BusyBox's `ip` cannot create a veth peer in another namespace.
+    let run = format!("#!/bin/sh\nmodprobe sctp && PATH=/usr/sbin:$PATH exec /test/sctp {INSIDE} 2>&1\n");
+    std::fs::write(file("run"), run).unwrap();
     std::fs::set_permissions(file("run"), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../scripts/vm");
     let output = Command::new(script).arg(directory.path()).output().unwrap();
