@@ -23,6 +23,8 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 const IDLE_GROWTH_KIB_MAX: u64 = 10 << 10;
 /// The server returns its startup memory after five seconds.
 const SETTLE: Duration = Duration::from_secs(15);
+/// By default, events and kept logs accumulate for longer than the test runs, which would look like a leak.
+const FLAGS: [&str; 2] = ["--kube-apiserver-arg=event-ttl=2m", "--deleted-pod-log-retention=2m"];
 
 #[derive(Parser)]
 struct Options {
@@ -102,7 +104,7 @@ fn main() -> Result<()> {
         return sandbox::run_program();
     }
     let binary = isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"));
-    let cluster = Cluster::start(binary, &ClusterOptions::default())?;
+    let cluster = Cluster::start(binary, &ClusterOptions { flags: FLAGS.map(String::from).into() })?;
     cluster.import(&busybox(IMAGE)?.write(cluster.directory.path())?)?;
     soak(&cluster, &options)
         .inspect_err(|_| eprintln!("--- the server's log ends with\n{}", cluster.log_tail()))
