@@ -295,7 +295,13 @@ async fn report_from_pod(client: kube::Client, address: &str) -> Result<()> {
 
 /// Prints which pods answer requests to the Service.
 async fn report(address: &str) -> Result<()> {
-    let answers = ask(address).await?;
+    let until = tokio::time::Instant::now() + REQUEST_TIME_MAX;
+    let mut answers = ask(address).await?;
+    // kube-proxy may know only the first pod yet.
+    while answers.len() == 1 && tokio::time::Instant::now() < until {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        answers = ask(address).await?;
+    }
     println!("demo: {REQUESTS} requests to the Service's cluster IP {address}:80 were answered by");
     for (pod, count) in &answers {
         println!("  {count:>3} × {pod}");
