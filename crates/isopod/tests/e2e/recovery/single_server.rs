@@ -122,6 +122,14 @@ fn an_agent_rejoins_and_a_purge_asks_before_it_deletes_volumes() -> Result<()> {
     for machine in [&server, &agent] {
         let status = machine.try_run(STATUS)?;
         ensure!(
+            !status.ok && status.out.contains("is not mounted at") && !status.out.contains("has lost"),
+            "{status:?}"
+        );
+    }
+    agent.run("rm /var/lib/isopod/kubelet/local-volumes.disk")?;
+    for machine in [&server, &agent] {
+        let status = machine.try_run(STATUS)?;
+        ensure!(
             !status.ok && status.out.contains(&format!("{claim} has lost its data on node node-2")),
             "{status:?}"
         );
