@@ -28,8 +28,8 @@ const FLAGS: [&str; 2] = ["--kube-apiserver-arg=event-ttl=2m", "--deleted-pod-lo
 
 #[derive(Parser)]
 struct Options {
-    /// How long cycles run. Caches and the store's history fill in the first quarter, which needs ten minutes
-    #[arg(long, value_parser = duration::parse, default_value = "40m")]
+    /// How long cycles run. Caches and the store's history fill in the first quarter, which needs 15 minutes
+    #[arg(long, value_parser = duration::parse, default_value = "1h")]
     duration: Duration,
     /// Time from the start of one cycle to that of the next
     #[arg(long, value_parser = duration::parse, default_value = "15s")]
