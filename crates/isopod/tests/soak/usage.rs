@@ -63,9 +63,10 @@ impl Usage {
             )
         };
         // The store's files and the logs have limits of their own, and a deleted pod's logs stay for a minute.
+        // Kept logs count once they have outlived their retention.
         let files = "find data run /var/log/pods /var/log/containers /run/netns \
                      -path '*log/pods/*' -mmin -2 -prune -o -path '/var/log/containers/*' -mmin -2 -prune -o \
-                     -path data/etcd -prune -o -path data/log/audit -prune -o -path data/log/kept -prune -o \
+                     -path data/etcd -prune -o -path data/log/audit -prune -o -path 'data/log/kept/*' -mmin -4 -prune -o \
                      -path data/snapshots -prune -o -print";
         let host = |line: &str| run_ok(cluster.host.command("sh").args(["-ec", line]));
         Ok(Self(vec![
