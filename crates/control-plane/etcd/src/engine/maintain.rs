@@ -21,7 +21,11 @@ impl Engine {
         let state = self.shared.state.read();
         let mut errors: Vec<String> = state.alarms().iter().map(describe_alarm).collect();
         if let Some(shortage) = self.shared.shortage() {
-            errors.push(format!("memberID:{} alarm:NOSPACE ({})", shortage.member, shortage.cause));
+            errors.push(format!(
+                "alarm:NOSPACE ({}) on {}",
+                shortage.cause,
+                self.shared.name_of(shortage.member)
+            ));
         }
         if self.shared.is_disk_full() {
             errors.push(LOG_FULL.to_owned());

@@ -183,8 +183,8 @@ impl Member {
             self.ready(out);
         }
         self.plan_compaction();
-        self.update_shortage();
         self.report_leader(out);
+        self.update_shortage();
         self.set_election_timeout();
         self.publish();
     }
@@ -421,7 +421,8 @@ impl Member {
 
     fn update_shortage(&mut self) {
         let disk = self.disk_shortage();
-        self.shortages.update(&self.shared, disk, self.now);
+        let is_active = |peer| self.heard.is_stable(peer, self.ticks, 0);
+        self.shortages.update(&self.shared, disk, is_active, self.now);
     }
 
     fn election_ticks(&self) -> u64 {

@@ -257,6 +257,12 @@ impl Shared {
         *self.shortage.lock()
     }
 
+    /// A member's name, for messages; its ID if it has none.
+    pub(crate) fn name_of(&self, member: u64) -> String {
+        let name = self.membership.read().get(member).map(|member| member.name.clone());
+        name.filter(|name| !name.is_empty()).unwrap_or_else(|| format!("{member:x}"))
+    }
+
     pub(super) fn set_shortage(&self, shortage: Option<Shortage>) {
         *self.shortage.lock() = shortage;
     }

@@ -16,9 +16,11 @@
 //! The reserve is a sixteenth of the quota, counted from the smallest size of the live data during the shortage. A store
 //! that is opened far above its quota therefore has one too.
 //!
-//! Every member holds all data, so one member's shortage applies to all. Members attach it to their peer messages, and
-//! the leader relays it. A report expires when its sender goes silent, so a dead member blocks nothing. Members that do
-//! not know the field ignore it.
+//! Every member holds all data, so one member's quota applies to all. A full disk does so only if the quorum depends on it.
+//! Otherwise that member stalls when its reserve is gone, and catches up once it has space.
+//!
+//! Members attach their shortage to their peer messages. The leader decides about disks, and relays what applies. A report
+//! expires when its sender goes silent, so a dead member blocks nothing. Members that do not know the field ignore it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -88,8 +90,15 @@ pub(super) struct Shortages {
 }
 
 impl Shortages {
-    /// Re-evaluates this member's shortage and the cluster's. `disk` is the state of this member's disk.
-    pub(super) fn update(&mut self, shared: &Shared, disk: Option<Cause>, now: Duration) {
+    /// Re-evaluates this member's shortage and the cluster's. `disk` is the state of this member's disk, and `is_active`
+    /// tells whether a leader hears from a peer.
+    pub(super) fn update(
+        &mut self,
+        shared: &Shared,
+        disk: Option<Cause>,
+        is_active: impl Fn(u64) -> bool,
+        now: Duration,
+    ) {
         if shared.config.when_full == WhenFull::Alarm {
             return;
         }
@@ -101,7 +110,25 @@ impl Shortages {
         let lifetime = REPORT_TIMEOUTS * shared.config.election_timeout;
         self.reports
             .retain(|from, (_, at)| now < *at + lifetime && shared.membership.read().get(*from).is_some());
-        let active = self.reports.values().map(|(shortage, _)| *shortage).chain(self.own).max();
+        let quota_shortage =
+            self.over_quota.then_some(Shortage { cause: Cause::Quota, member: shared.member_id });
+        let active = if shared.is_leader() || shared.is_alone() {
+            // Only first-hand reports count, so that none can circulate.
+            let reported = self.reports.iter().filter(|(from, (shortage, _))| shortage.member == **from);
+            let all = || reported.clone().map(|(_, (shortage, _))| *shortage).chain(self.own);
+            let is_short =
+                |id: u64| all().any(|shortage| shortage.member == id && shortage.cause != Cause::Quota);
+            let has_spare_quorum = || {
+                let membership = shared.membership.read();
+                let is_fit = |id: &u64| (*id == shared.member_id || is_active(*id)) && !is_short(*id);
+                membership.voters().map(|voter| voter.id).filter(is_fit).count()
+                    > membership.voters().count() / 2
+            };
+            let applies = |shortage: &Shortage| shortage.cause == Cause::Quota || !has_spare_quorum();
+            all().chain(quota_shortage).filter(applies).max()
+        } else {
+            self.reports.get(&shared.leader()).map(|(shortage, _)| *shortage).max(quota_shortage)
+        };
         self.base_bytes = if self.active.is_some() { self.base_bytes.min(live) } else { live };
         if std::mem::replace(&mut self.active, active) == active {
             return;
@@ -110,7 +137,7 @@ impl Shortages {
         match active {
             Some(Shortage { cause, member }) => tracing::error!(
                 %cause,
-                member = format!("{member:x}"),
+                member = shared.name_of(member),
                 live_bytes = live,
                 quota_bytes = quota,
                 "NOSPACE alarm raised, rejecting writes that add data; delete objects, free disk space or raise --quota-backend-bytes"
@@ -119,11 +146,9 @@ impl Shortages {
         }
     }
 
-    /// What to attach to outgoing messages. Only the leader relays, and only first-hand reports, so none can circulate.
+    /// What to attach to outgoing messages: a leader's verdict, or else this member's own shortage.
     pub(super) fn report(&self, is_leader: bool) -> Option<WireShortage> {
-        let reports = self.reports.iter();
-        let relayed = reports.filter(|(from, (shortage, _))| shortage.member == **from && is_leader);
-        let worst = relayed.map(|(_, (shortage, _))| *shortage).chain(self.own).max()?;
+        let worst = if is_leader { self.active } else { self.own }?;
         Some(WireShortage { member: worst.member, cause: worst.cause as u32 })
     }
 
@@ -132,11 +157,7 @@ impl Shortages {
         if message.to != shared.member_id || shared.config.when_full == WhenFull::Alarm {
             return;
         }
-        match message
-            .shortage
-            .and_then(Shortage::from_wire)
-            .filter(|shortage| shortage.member != shared.member_id)
-        {
+        match message.shortage.and_then(Shortage::from_wire) {
             Some(shortage) => self.reports.insert(message.from, (shortage, now)),
             None => self.reports.remove(&message.from),
         };

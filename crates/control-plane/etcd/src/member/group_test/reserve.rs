@@ -43,7 +43,7 @@ impl Group {
 /// The segments are smaller than the reserve, so each case passes the point at which one would be closed.
 #[test]
 fn full_disk_reserve_admits_all_writes_then_updates_then_only_deletes() {
-    for (count, leads, restarts) in [(1, true, false), (1, true, true), (3, true, false), (3, false, false)] {
+    for (count, leads, restarts) in [(1, true, false), (1, true, true), (2, true, false), (2, false, false)] {
         let case = format!("{count} members, the leader's disk: {leads}, restarted: {restarts}");
         let mut group = Group::with_reserve(count);
         let filled = if leads { group.leader() } else { group.follower() };

@@ -112,9 +112,34 @@ fn the_smallest_quota_applies_to_all_while_its_member_is_alive() {
 }
 
 #[test]
-fn low_disk_allows_small_updates_and_full_disk_only_deletes() {
+fn member_with_a_full_disk_drops_out_and_returns_while_the_others_accept_all_writes() {
+    for leads in [false, true] {
+        let mut group = Group::embedded(3);
+        let full = if leads { group.leader() } else { group.follower() };
+        let other = group.ids().into_iter().find(|id| *id != full).unwrap();
+        let storage = group.storages[&full].clone();
+        storage.set_capacity(Some(storage.used()));
+        group.until("the shortage", |group| group.members[&full].disk_shortage() == Some(Cause::DiskFull));
+        for n in 0..40 {
+            // A write that waits for a leader which stalls may time out.
+            let written =
+                group.write(other, &format!("k{n}"), 2000).or_else(|_| group.write(other, "again", 1));
+            assert_eq!((written, group.members[&other].shared.shortage()), (Ok(()), None), "leads: {leads}");
+        }
+        assert!(group.members[&full].is_stalled());
+        storage.set_capacity(None);
+        group.write(other, "last", 1).unwrap();
+        group.until("the member's return", |group| group.value(full, "last").is_some());
+        group.agree();
+    }
+}
+
+#[test]
+fn low_disk_that_the_quorum_needs_allows_small_updates_and_a_full_one_only_deletes() {
     let mut group = Group::embedded(3);
     let (leader, member) = (group.leader(), group.follower());
+    let third = group.ids().into_iter().find(|id| ![leader, member].contains(id)).unwrap();
+    group.crash(third);
     group.write(leader, "a", 10).unwrap();
     let storage = group.storages[&member].clone();
     storage.set_capacity(Some(storage.used() + (1 << 20)));

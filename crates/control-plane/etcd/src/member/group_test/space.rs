@@ -22,7 +22,7 @@ fn idle_follower_raises_the_alarm_when_its_disk_fills() {
 }
 
 #[test]
-fn incoming_snapshot_that_does_not_fit_on_disk_raises_the_alarm() {
+fn incoming_snapshot_that_does_not_fit_on_disk_is_a_shortage() {
     let mut group = Group::new(3, 14);
     group.config.checkpoint_log_bytes = 16 << 10;
     group.config.when_full = WhenFull::Restrict { essential_prefixes: &[] };
@@ -40,11 +40,10 @@ fn incoming_snapshot_that_does_not_fit_on_disk_raises_the_alarm() {
     group.members.get_mut(&leader).unwrap().checkpoint().unwrap();
     assert_eq!(group.members[&follower].disk_shortage(), None);
     group.cut.clear();
-    let alarm =
-        |group: &Group| group.members[&leader].shared.alarms().iter().any(|a| a.member_id == follower);
-    group.until("the alarm", alarm);
+    let is_short = |group: &Group| group.members[&follower].disk_shortage().is_some();
+    group.until("the shortage", is_short);
     storage.set_capacity(None);
-    group.until("the end of the alarm", |group| !alarm(group));
+    group.until("the end of the shortage", |group| !is_short(group));
     group.agree();
 }
 
