@@ -395,6 +395,15 @@ output_log=/var/log/$unit.log
 error_log=/var/log/$unit.log
 # Containers keep running while the service is stopped.
 rc_cgroup_cleanup=no
+: "\${healthcheck_timer:=5}"
+export ISOPOD_WATCHDOG_FILE=/run/$unit.watchdog
+
+# isopod keeps cutting the file back to its PID. After four checks without that, it hangs.
+healthcheck() {
+    read -r pid 2> /dev/null < "\$ISOPOD_WATCHDOG_FILE" && [ "\$pid" = "\$(service_get_value child_pid)" ] || return 0
+    echo >> "\$ISOPOD_WATCHDOG_FILE"
+    [ "\$(wc -l < "\$ISOPOD_WATCHDOG_FILE")" -le 5 ] || { kill -ABRT "\$pid" && kill -CONT "\$pid"; } || true
+}
 
 depend() {
     want cgroups

@@ -107,6 +107,7 @@ pub fn exec(command: &mut Command) -> io::Error {
     // The next program passes the limit that it starts with on to containers.
     open_files::restore();
     crate::daemon::log_writer::flush();
+    crate::daemon::watchdog::disarm();
     command.exec()
 }
 

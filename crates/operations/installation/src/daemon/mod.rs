@@ -12,3 +12,4 @@ pub mod restart;
 pub mod service;
 pub mod shutdown;
 pub mod systemd;
+pub mod watchdog;

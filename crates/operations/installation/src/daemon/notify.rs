@@ -16,11 +16,14 @@ pub fn say_ready() {
 /// Sends keep-alive notifications to systemd while `check` passes, if the unit has `WatchdogSec`. Never returns in that
 /// case.
 pub async fn feed_watchdog(check: impl Fn() -> anyhow::Result<()>) {
+    let (Some(name), Some(timeout)) = (std::env::var_os("NOTIFY_SOCKET"), watchdog_timeout()) else { return };
+    feed(&name, timeout / 2, check).await;
+}
+
+/// The unit's `WatchdogSec`.
+pub(super) fn watchdog_timeout() -> Option<std::time::Duration> {
     let variable = |name| std::env::var(name).ok();
-    let interval =
-        watchdog_interval(variable("WATCHDOG_USEC").as_deref(), variable("WATCHDOG_PID").as_deref());
-    let (Some(name), Some(interval)) = (std::env::var_os("NOTIFY_SOCKET"), interval) else { return };
-    feed(&name, interval, check).await;
+    own_timeout(variable("WATCHDOG_USEC").as_deref(), variable("WATCHDOG_PID").as_deref())
 }
 
 async fn feed(
@@ -38,11 +41,11 @@ async fn feed(
     }
 }
 
-/// Half the watchdog's timeout, unless it is meant for another process.
-fn watchdog_interval(micros: Option<&str>, pid: Option<&str>) -> Option<std::time::Duration> {
+/// The watchdog's timeout, unless it is meant for another process.
+fn own_timeout(micros: Option<&str>, pid: Option<&str>) -> Option<std::time::Duration> {
     let micros = micros?.parse::<u64>().ok().filter(|micros| *micros > 0)?;
     pid.is_none_or(|pid| pid.parse() == Ok(std::process::id()))
-        .then(|| std::time::Duration::from_micros(micros / 2))
+        .then(|| std::time::Duration::from_micros(micros))
 }
 
 #[cfg(test)]
@@ -50,9 +53,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_watchdog_is_fed_twice_per_timeout() {
-        let seconds = |micros, pid| watchdog_interval(micros, pid).map(|interval| interval.as_secs());
-        assert_eq!(seconds(Some("30000000"), None), Some(15));
+    fn the_watchdog_counts_only_if_it_is_set_for_this_process() {
+        let seconds = |micros, pid| own_timeout(micros, pid).map(|timeout| timeout.as_secs());
+        assert_eq!(seconds(Some("30000000"), None), Some(30));
         assert_eq!(
             [seconds(None, None), seconds(Some("0"), None), seconds(Some("30000000"), Some("0"))],
             [None; 3]
