@@ -2,7 +2,9 @@
 //!
 //! A problem that explains others is reported alone: without quorum, failing health checks are no news.
 
-use crate::report::{AddonStatus, LostVolume, ProcessRole, Report, VirtualIpStatus, VolumeStatus};
+use crate::report::{
+    AddonStatus, LostVolume, NodeStatus, ProcessRole, Report, VirtualIpStatus, VolumeStatus,
+};
 use crate::{acme, certificates, crashes, served_certificates};
 use isopod_installation::data_dir::FREE_BYTES_MIN;
 use isopod_network::check::traffic::{Diagnosis, Route};
@@ -25,7 +27,13 @@ pub(super) fn assess(report: &mut Report, now: Timestamp) {
         Some(problem) => problems.push(problem),
         None => {
             cluster(report, &mut problems);
-            volumes(&report.volumes, &mut problems, &mut warnings);
+            volumes(&report.volumes, &mut problems);
+            // A failed store or a node that is down explains that.
+            if problems.is_empty() {
+                let unchecked = report.volumes.error.iter();
+                warnings
+                    .extend(unchecked.map(|error| format!("not all local volumes were checked: {error}")));
+            }
             virtual_ips(&report.virtual_ips, &mut problems, &mut warnings);
         }
     }
@@ -112,6 +120,9 @@ pub(super) fn unavailability(report: &Report) -> Option<String> {
         return Some(exhausted.problem(role));
     }
     if report.quorum == Some(false) {
+        if let Some(problem) = disk_faults(report) {
+            return Some(format!("the store has no quorum, and {problem}"));
+        }
         let voters = report.members.iter().filter(|member| !member.learner).count();
         return Some(format!(
             "the store has no quorum, which takes {} of its {voters} voting members: if `isopod status` shows quorum on \
@@ -121,6 +132,9 @@ pub(super) fn unavailability(report: &Report) -> Option<String> {
         ));
     }
     let error = report.api.error.as_ref()?;
+    if let Some(problem) = disk_faults(report).filter(|_| report.api.version.is_some()) {
+        return Some(format!("requests to this server fail ({error}), and {problem}"));
+    }
     Some(match report.role {
         // Unlike the health checks, the version needs no store.
         ProcessRole::Server if report.api.version.is_some() => format!(
@@ -144,6 +158,15 @@ pub(super) fn unavailability(report: &Report) -> Option<String> {
     })
 }
 
+fn disk_faults(report: &Report) -> Option<String> {
+    let faulty = report.members.iter().filter(|member| member.disk_fault).map(|member| member.name.as_str());
+    let names = names(faulty.collect())?;
+    Some(format!(
+        "members of the store cannot write to their disk ({names}): free space on those servers, or check the disk and \
+         `dmesg` there; a member returns by itself once its disk works"
+    ))
+}
+
 fn cluster(report: &Report, problems: &mut Vec<String>) {
     let failure = report.store.as_ref().and_then(|store| store.failure.as_ref());
     problems.extend(failure.map(|failure| {
@@ -165,12 +188,7 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
         .extend(names(failing.collect()).map(|names| {
             format!("health checks fail ({names}): `kubectl get --raw /readyz/NAME` shows why")
         }));
-    let faulty = report.members.iter().filter(|member| member.disk_fault).map(|member| member.name.as_str());
-    problems.extend(names(faulty.collect()).map(|names| {
-        format!(
-            "members of the store cannot write to their disk ({names}): run `isopod status` on those servers"
-        )
-    }));
+    problems.extend(disk_faults(report));
     let lost = report
         .members
         .iter()
@@ -197,6 +215,10 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
     problems.extend(names(unready.collect()).map(|names| {
         format!("nodes are not Ready ({names}): run `isopod status` on them, or `kubectl describe node`")
     }));
+    let silent = report.nodes.iter().filter(|node| node.ready && node.silent).map(|node| node.name.as_str());
+    problems.extend(names(silent.collect()).map(|names| {
+        format!("nodes have stopped sending heartbeats ({names}): check that they are up, and run `isopod status` on them")
+    }));
     for (condition, remedy) in [
         ("DiskPressure", "free disk space or inodes"),
         ("MemoryPressure", "free memory"),
@@ -216,24 +238,34 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
         ));
     }
     let diagnoses = report.network.traffic.iter().flat_map(|traffic| &traffic.diagnoses);
-    let news = diagnoses.filter(|diagnosis| !is_about_unready_nodes(report, diagnosis));
+    let news = diagnoses.filter(|diagnosis| !is_about_lost_nodes(report, diagnosis));
     problems.extend(news.map(|diagnosis| diagnosis.message.clone()));
 }
 
-/// Whether all the addresses that a diagnosis names as cut are those of nodes that are not Ready.
-fn is_about_unready_nodes(report: &Report, diagnosis: &Diagnosis) -> bool {
+/// The pod gateways of other nodes, if a diagnosis is about nothing but the way to them.
+pub(super) fn cut_gateways(report: &Report, diagnosis: &Diagnosis) -> Vec<IpAddr> {
     // Only the message tells which destinations share a cause.
-    let words = diagnosis.message.split([' ', ',', ')']);
+    let words =
+        diagnosis.message.split([' ', ',', ')']).filter(|_| diagnosis.routes == [Route::PodToOtherNode]);
     let named: Vec<IpAddr> = words.filter_map(|word| word.parse().ok()).collect();
     let outcomes = report.network.traffic.iter().flat_map(|traffic| &traffic.outcomes);
-    let mut cut = outcomes.map(|outcome| outcome.destination).filter(|one| named.contains(one)).peekable();
-    let unready = || report.nodes.iter().filter(|node| !node.ready).flat_map(|node| &node.pod_cidrs);
-    diagnosis.routes == [Route::PodToOtherNode]
-        && cut.peek().is_some()
-        && cut.all(|address| unready().any(|cidr| cidr.contains(&address)))
+    outcomes.map(|outcome| outcome.destination).filter(|one| named.contains(one)).collect()
 }
 
-fn volumes(volumes: &VolumeStatus, problems: &mut Vec<String>, warnings: &mut Vec<String>) {
+pub(super) fn node_at(report: &Report, gateway: IpAddr) -> Option<&NodeStatus> {
+    report.nodes.iter().find(|node| node.pod_cidrs.iter().any(|cidr| cidr.contains(&gateway)))
+}
+
+/// Whether a diagnosis is only about the way to nodes that are reported as down.
+pub(super) fn is_about_lost_nodes(report: &Report, diagnosis: &Diagnosis) -> bool {
+    let is_down =
+        |name: &str| report.members.iter().any(|one| one.name == name && !one.healthy && !one.disk_fault);
+    let is_lost = |node: &NodeStatus| !node.ready || node.silent || is_down(&node.name);
+    let cut = cut_gateways(report, diagnosis);
+    !cut.is_empty() && cut.into_iter().all(|gateway| node_at(report, gateway).is_some_and(is_lost))
+}
+
+fn volumes(volumes: &VolumeStatus, problems: &mut Vec<String>) {
     for (node, disk) in volumes.not_mounted.iter().take(NAMES_MAX) {
         // This machine's own is reported already, without the node's name.
         problems.retain(|problem| problem != disk);
@@ -251,7 +283,6 @@ fn volumes(volumes: &VolumeStatus, problems: &mut Vec<String>, warnings: &mut Ve
         names(more.collect())
             .map(|names| format!("more claims have lost their data ({names}): -o json lists them")),
     );
-    warnings.extend(volumes.error.iter().map(|error| format!("not all local volumes were checked: {error}")));
 }
 
 fn virtual_ips(all: &[VirtualIpStatus], problems: &mut Vec<String>, warnings: &mut Vec<String>) {
@@ -284,7 +315,7 @@ pub(super) fn names(all: Vec<&str>) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::report::{DiskStatus, NodeStatus, ProcessStatus};
+    use crate::report::{DiskStatus, ProcessStatus};
 
     /// The findings up to their remedies, at second 1000.
     fn problems_and_warnings(change: impl FnOnce(&mut Report)) -> String {
@@ -370,11 +401,10 @@ mod tests {
     fn disk_pressure_is_a_problem_and_a_low_disk_a_warning() {
         let found = problems_and_warnings(|report| {
             report.nodes.push(NodeStatus {
-                disk_fault: None,
-                pod_cidrs: Vec::new(),
                 name: "n".into(),
                 ready: true,
                 pressure: vec!["DiskPressure".into()],
+                ..NodeStatus::default()
             });
             let disk = |path: &str, available_bytes| {
                 Some(DiskStatus {
@@ -410,13 +440,7 @@ mod tests {
             problems_and_warnings(|report| {
                 report.registry = Some(isopod_registry::Usage { bytes: 1, available_bytes: 0 });
                 report.registry_server = Some(server);
-                report.nodes.push(NodeStatus {
-                    name: "a".into(),
-                    ready: false,
-                    pressure: Vec::new(),
-                    disk_fault: None,
-                    pod_cidrs: Vec::new(),
-                });
+                report.nodes.push(NodeStatus { name: "a".into(), ..NodeStatus::default() });
             })
         };
         assert!(full(RegistryServer::This).contains("no disk space"));

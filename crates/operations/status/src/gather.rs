@@ -12,6 +12,7 @@ use anyhow::{Context, Result, anyhow};
 use futures::future::LocalBoxFuture;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
+use isopod_api::view::coordination::Lease;
 use isopod_api::view::core::{Node, Secret};
 use isopod_cli::output::format_error;
 use isopod_cli::tls_files::etcd_client;
@@ -24,10 +25,11 @@ use isopod_installation::directories::Directories;
 use isopod_installation::role::Role;
 use isopod_installation::{data_dir, node, runs};
 use isopod_membership::Joined;
-use isopod_membership::members::{self, Health};
+use isopod_membership::members::{self, Health, MemberState};
 use isopod_rules::node::is_ready;
 use jiff::Timestamp;
 use kube::api::ListParams;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -176,20 +178,68 @@ async fn server(report: &mut Report, data_dir: &Path, deadline: Instant) {
     // A firewall may hide members from this command only. A store that passes its health check has quorum.
     let passes = report.api.checks.iter().any(|check| check == "[+]etcd ok");
     report.quorum = members.as_ref().map(|members| passes || members::has_quorum(members));
-    for member in members.into_iter().flatten() {
-        report.members.push(MemberStatus {
-            id: format!("{:x}", member.id),
-            healthy: member.is_healthy(),
-            disk_fault: member.health == Health::DiskFault,
-            leader: matches!(member.health, Health::Leader),
-            learner: member.is_learner,
-            name: member.label(),
-            address: member.address,
-        });
-    }
+    report.members = members.into_iter().flatten().map(member_status).collect();
     for alarm in alarms.into_iter().flatten() {
         report.store.get_or_insert_default().add_corruption_alarm(&alarm, &report.members);
     }
+}
+
+fn member_status(member: MemberState) -> MemberStatus {
+    MemberStatus {
+        id: format!("{:x}", member.id),
+        healthy: member.is_healthy(),
+        disk_fault: member.health == Health::DiskFault,
+        leader: matches!(member.health, Health::Leader),
+        learner: member.is_learner,
+        name: member.label(),
+        address: member.address,
+    }
+}
+
+/// The nodes and the members as a server sees them. Each is `None` if it could not be read, and the members also without
+/// a quorum.
+pub(crate) async fn machines(
+    data_dir: &Path,
+    patience: Duration,
+) -> (Option<Vec<NodeStatus>>, Option<Vec<MemberStatus>>) {
+    let deadline = Instant::now() + patience;
+    let nodes = async {
+        let client = within(deadline, admin::admin_client(data_dir)).await.ok()?;
+        nodes(&client, deadline).await.ok().filter(|(_, is_current)| *is_current).map(|(nodes, _)| nodes)
+    };
+    let members = async {
+        isopod_membership::settings_path(data_dir).exists().then_some(())?;
+        let members =
+            within(deadline, members::list(data_dir)).await.ok().filter(|all| members::has_quorum(all))?;
+        Some(members.into_iter().map(member_status).collect())
+    };
+    tokio::join!(nodes, members)
+}
+
+/// All nodes, and whether their heartbeats could be read.
+async fn nodes(client: &kube::Client, deadline: Instant) -> Result<(Vec<NodeStatus>, bool)> {
+    let (nodes, leases) =
+        (Api::<Node>::all(client.clone()), Api::<Lease>::namespaced(client.clone(), "kube-node-lease"));
+    // The watch cache answers for the nodes even without quorum. Its Leases would then all look old.
+    let (cached, consistent) = (ListParams::default().match_any(), ListParams::default());
+    let (nodes, leases) =
+        tokio::join!(within(deadline, nodes.list(&cached)), within(deadline, leases.list(&consistent)));
+    let now = Timestamp::now();
+    let late = leases.iter().flat_map(|leases| &leases.items).filter(|lease| is_late(lease, now));
+    let late = BTreeSet::from_iter(late.map(ApiObject::name));
+    let status = |node: &Node| NodeStatus { silent: late.contains(node.name()), ..node_status(node) };
+    Ok((nodes?.items.iter().map(status).collect(), leases.is_ok()))
+}
+
+/// A kubelet renews its Lease four times in the Lease's duration. Managed fields have the time of an API server, so a
+/// node whose clock is behind is not late.
+fn is_late(lease: &Lease, now: Timestamp) -> bool {
+    let written = lease.metadata().managed_fields().iter().filter_map(|entry| entry.time().get());
+    let renewed = written.chain(lease.spec().renew_time().get()).max();
+    let duration = lease.spec().lease_duration_seconds();
+    renewed
+        .zip(duration)
+        .is_some_and(|(renewed, seconds)| now.duration_since(renewed).as_secs() > seconds / 2)
 }
 
 /// The API server reports only the alarms about space.
@@ -204,15 +254,13 @@ async fn corruption_alarms(data_dir: &Path) -> Result<Vec<String>> {
 async fn ask_api(report: &mut Report, data_dir: &Path, deadline: Instant) -> Result<()> {
     let client = within(deadline, admin::admin_client(data_dir)).await?;
     let text = |path| within(deadline, text_of(&client, path));
-    // The watch cache answers this even without quorum.
-    let (nodes, cached) = (Api::<Node>::all(client.clone()), ListParams::default().match_any());
     let (version, checks, metrics, space, store_check, nodes, secrets) = tokio::join!(
         within(deadline, client.apiserver_version()),
         text("/readyz?verbose"),
         text("/metrics"),
         text("/readyz/etcd-space"),
         text("/readyz/etcd"),
-        within(deadline, nodes.list(&cached)),
+        nodes(&client, deadline),
         within(deadline, unreadable_secrets(&client)),
     );
     report.lacks_store_checks = secrets.is_err() || store_check.is_err();
@@ -221,9 +269,7 @@ async fn ask_api(report: &mut Report, data_dir: &Path, deadline: Instant) -> Res
         let store = report.store.insert(StoreStatus::new(metrics, space.as_deref().unwrap_or_default()));
         store.failure = store_check.ok().and_then(|check| failure_of(&check));
     }
-    if let Ok(nodes) = &nodes {
-        report.nodes = nodes.items.iter().map(node_status).collect();
-    }
+    let nodes = nodes.map(|(nodes, _)| report.nodes = nodes);
     report.api.version = Some(version?.git_version);
     let checks = checks.context("/readyz")?;
     let lines = checks.lines().filter(|line| line.starts_with("[+]") || line.starts_with("[-]"));
@@ -250,6 +296,8 @@ fn node_status(node: &Node) -> NodeStatus {
     NodeStatus {
         name: node.name().to_owned(),
         ready: is_ready(node),
+        silent: false,
+        is_cordoned: node.spec().unschedulable(),
         pressure: pressure.map(|condition| condition.type_().to_owned()).collect(),
         disk_fault: disk_fault.map(|c| c.message().to_owned()).filter(|message| !message.is_empty()),
         pod_cidrs: node.spec().pod_cidrs().iter().filter_map(|cidr| cidr.parse().ok()).collect(),
@@ -315,4 +363,19 @@ async fn proxy_mode() -> Result<String> {
     let mut response = http_client::Client::new(http_client::Settings::default()).send(request).await?;
     anyhow::ensure!(response.status.is_success(), "kube-proxy answered {}", response.status);
     Ok(String::from_utf8_lossy(&response.bytes(PROXY_MODE_BYTES_MAX).await?).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lease_is_late_after_two_missed_renewals_by_either_clock() {
+        let is_late = |renewed: &str, written: &str| {
+            let lease = isopod_api::json!({"metadata": {"managedFields": [{"time": format!("2026-01-01T00:00:{written}Z")}]},
+                "spec": {"leaseDurationSeconds": 40, "renewTime": format!("2026-01-01T00:00:{renewed}.000000Z")}});
+            is_late(&Lease::from_json(lease), "2026-01-01T00:00:50Z".parse().unwrap())
+        };
+        assert_eq!([is_late("29", "29"), is_late("30", "29"), is_late("00", "45")], [true, false, false]);
+    }
 }

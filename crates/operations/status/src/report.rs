@@ -252,6 +252,11 @@ pub(crate) struct MemberStatus {
 pub(crate) struct NodeStatus {
     pub(crate) name: String,
     pub(crate) ready: bool,
+    /// Whether it has missed two heartbeats. It stays Ready for some time after that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) silent: bool,
+    #[serde(skip)]
+    pub(crate) is_cordoned: bool,
     /// The pressure conditions that are true, such as `DiskPressure`.
     pub(crate) pressure: Vec<String>,
     /// What the kubelet has found wrong with its disk.

@@ -11,11 +11,15 @@ mod webhook;
 use crate::gather;
 use anyhow::{Context, Result};
 use clap::Args;
+use findings::{Findings, Kind};
+use futures::{Stream, StreamExt, stream};
 use isopod_cli::output::format_error;
 use isopod_installation::directories::Directories;
+use isopod_installation::role::Role;
 use jiff::Timestamp;
 use std::path::Path;
 use std::time::Duration;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 use tracker::{Alert, Tracker};
@@ -23,6 +27,9 @@ pub use webhook::Webhook;
 
 /// The pause between two checks.
 const INTERVAL: Duration = Duration::from_secs(30);
+/// A server checks the nodes and members at this interval, and less often for each [`NODES_PER_INTERVAL`] nodes.
+const MACHINES_INTERVAL: Duration = Duration::from_secs(5);
+const NODES_PER_INTERVAL: usize = 500;
 /// Longer than the command's, since nobody waits, and a busy machine is no reason for an alert.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// The file in the data directory with the alerts that are firing or not delivered yet.
@@ -76,17 +83,12 @@ async fn watch(webhook: &Webhook, directories: &Directories, node: &str) {
         warn!(error = format_error(&error), "failed to read {FILE}: firing alerts are sent again");
         Vec::new()
     });
-    let mut tracker = Tracker::new(saved.clone(), webhook.needs_repeats());
-    loop {
-        tokio::time::sleep(INTERVAL).await;
-        match gather::report(directories, PATIENCE).await {
-            Ok(report) => {
-                let now = Timestamp::now();
-                tracker.observe(&findings::of(report, node, now), now);
-            }
-            Err(error) => warn!(error = format_error(&error), "failed to check for alerts"),
-        }
-        deliver(&mut tracker, webhook).await;
+    let mut tracker = Tracker::new(saved.clone());
+    let mut checks =
+        std::pin::pin!(stream::select(check_all(directories, node), check_machines(&directories.data_dir)));
+    while let Some(findings) = checks.next().await {
+        tracker.observe(&findings, Timestamp::now());
+        deliver(&mut tracker, webhook, webhook.needs_repeats() && findings.covers(Kind::Unhealthy)).await;
         if tracker.alerts() != saved {
             // With a full disk, alerts are still sent.
             match save(&path, tracker.alerts()) {
@@ -97,8 +99,38 @@ async fn watch(webhook: &Webhook, directories: &Directories, node: &str) {
     }
 }
 
-async fn deliver(tracker: &mut Tracker, webhook: &Webhook) {
-    for alert in tracker.due(Timestamp::now()) {
+fn check_all<'a>(directories: &'a Directories, node: &'a str) -> impl Stream<Item = Findings> + 'a {
+    stream::repeat(()).then(move |()| async move {
+        tokio::time::sleep(INTERVAL).await;
+        match gather::report(directories, PATIENCE).await {
+            Ok(report) => findings::of(report, node, Timestamp::now()),
+            Err(error) => {
+                warn!(error = format_error(&error), "failed to check for alerts");
+                Findings::default()
+            }
+        }
+    })
+}
+
+/// Ends at once on an agent.
+fn check_machines(data_dir: &Path) -> impl Stream<Item = Findings> + '_ {
+    stream::unfold(Instant::now() + MACHINES_INTERVAL, move |due| async move {
+        tokio::time::sleep_until(due).await;
+        if matches!(Role::of(data_dir), Ok(Role::Agent(_))) {
+            return None;
+        }
+        let begun = Instant::now();
+        let (nodes, members) = gather::machines(data_dir, MACHINES_INTERVAL).await;
+        let intervals = 1 + nodes.as_ref().map_or(0, Vec::len) / NODES_PER_INTERVAL;
+        Some((
+            findings::of_machines(nodes, members, Timestamp::now()),
+            begun + MACHINES_INTERVAL * intervals as u32,
+        ))
+    })
+}
+
+async fn deliver(tracker: &mut Tracker, webhook: &Webhook, repeats: bool) {
+    for alert in tracker.due(Timestamp::now(), repeats) {
         let (name, status) = (alert.identity.name(), alert.status());
         if let Err(error) = webhook.send(&alert, Timestamp::now()).await {
             warn!(

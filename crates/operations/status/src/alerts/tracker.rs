@@ -2,12 +2,12 @@
 //!
 //! The list of alerts is also the queue: an alert is in it once, with its latest state, until its end is delivered.
 
-use super::findings::{Findings, Identity, Severity};
+use super::findings::{EXPLAINED, Findings, Identity, Severity};
 use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// How long a finding lasts before it fires, and how long it is gone before it is resolved. Restarts take less.
+/// How long a finding lasts by default before it fires, and how long it is gone before it is resolved. Restarts take less.
 const HOLD: SignedDuration = SignedDuration::from_secs(60);
 const BACK_OFF_MIN: SignedDuration = SignedDuration::from_secs(15);
 const BACK_OFF_MAX: SignedDuration = SignedDuration::from_mins(5);
@@ -37,16 +37,14 @@ pub(super) struct Tracker {
     alerts: Vec<Alert>,
     /// Since when every check has contradicted the state of an identity: found but not firing, or the reverse.
     changing: BTreeMap<Identity, Timestamp>,
-    /// Whether firing alerts are sent after every check.
-    repeats: bool,
     /// The time of the last failed delivery, and the pause after it.
     back_off: Option<(Timestamp, SignedDuration)>,
 }
 
 impl Tracker {
     /// Continues with the [alerts](Self::alerts) of the previous process.
-    pub(super) fn new(alerts: Vec<Alert>, repeats: bool) -> Self {
-        Self { alerts, changing: BTreeMap::new(), repeats, back_off: None }
+    pub(super) fn new(alerts: Vec<Alert>) -> Self {
+        Self { alerts, changing: BTreeMap::new(), back_off: None }
     }
 
     /// What must survive a restart.
@@ -59,18 +57,24 @@ impl Tracker {
         // The minimum is for a clock that was set back.
         let since = |identity: &Identity| previous.get(identity).map_or(now, |since| now.min(*since));
         for (identity, description) in &findings.found {
+            let hold =
+                findings.holds.get(&(identity.kind, identity.subject.clone())).copied().unwrap_or(HOLD);
             let firing = self.alerts.iter_mut().find(|it| it.identity == *identity && it.ends_at.is_none());
             if let Some(alert) = firing {
                 alert.description.clone_from(description);
-            } else if now.duration_since(since(identity)) < HOLD
-                || !self.fire(identity, description, since(identity))
+            } else if hold != EXPLAINED
+                && (now.duration_since(since(identity)) < hold
+                    || !self.fire(identity, description, since(identity)))
             {
                 self.changing.insert(identity.clone(), since(identity));
             }
         }
-        // A check that times out now and then must not keep its finding from firing.
+        // A check that times out now and then must not keep its finding from firing. One that is about other kinds changes
+        // nothing.
         for (identity, since) in previous.iter().filter(|(it, _)| !findings.answered.contains(&it.kind)) {
-            if !self.alerts.iter().any(|it| it.identity == *identity && it.ends_at.is_none()) {
+            if !findings.covers(identity.kind)
+                || !self.alerts.iter().any(|it| it.identity == *identity && it.ends_at.is_none())
+            {
                 self.changing.entry(identity.clone()).or_insert(*since);
             }
         }
@@ -105,12 +109,12 @@ impl Tracker {
         true
     }
 
-    /// The alerts to send, in order.
-    pub(super) fn due(&self, now: Timestamp) -> Vec<Alert> {
+    /// The alerts to send, in order. With `repeats`, those that were delivered too.
+    pub(super) fn due(&self, now: Timestamp, repeats: bool) -> Vec<Alert> {
         if self.back_off.is_some_and(|(failed, pause)| failed <= now && now.duration_since(failed) < pause) {
             return Vec::new();
         }
-        self.alerts.iter().filter(|alert| self.repeats || !alert.is_delivered).cloned().collect()
+        self.alerts.iter().filter(|alert| repeats || !alert.is_delivered).cloned().collect()
     }
 
     pub(super) fn delivered(&mut self, identity: &Identity) {
@@ -145,7 +149,7 @@ mod tests {
     /// Each character is a check, 30 s after the last: `x` finds a problem, `w` a warning, `.` nothing, `?` gets no
     /// answer, and `!` is a restart. Returns the posts of each: `F`iring, `R`esolved, `e`rror, or `-` for none.
     fn posts(checks: &str, repeats: bool, is_down: impl Fn(i64) -> bool) -> String {
-        let (mut tracker, mut posts) = (Tracker::new(Vec::new(), repeats), String::new());
+        let (mut tracker, mut posts) = (Tracker::new(Vec::new()), String::new());
         for (step, check) in (0..).zip(checks.chars()) {
             let mut findings = Findings::default();
             findings.answered.extend((!"?!".contains(check)).then_some(Kind::BackupFailing));
@@ -154,10 +158,11 @@ mod tests {
             findings.found.extend("xw".contains(check).then_some(found));
             if check == '!' {
                 let file = serde_json::to_vec(tracker.alerts()).unwrap();
-                tracker = Tracker::new(serde_json::from_slice(&file).unwrap(), repeats);
+                tracker = Tracker::new(serde_json::from_slice(&file).unwrap());
             }
             tracker.observe(&findings, at(step * 30));
-            let due = tracker.due(at(step * 30));
+            tracker.observe(&super::super::findings::of_machines(None, None, at(step * 30)), at(step * 30));
+            let due = tracker.due(at(step * 30), repeats);
             posts.extend(due.is_empty().then_some('-'));
             for alert in due {
                 if is_down(step) {
@@ -205,12 +210,12 @@ mod tests {
         let nodes = (0..100).map(|n| identity(Kind::NodeUnhealthy, Severity::Critical, &n.to_string()));
         let backup = identity(Kind::BackupFailing, Severity::Critical, "");
         findings.found.extend(nodes.chain([backup.clone()]).map(|identity| (identity, String::new())));
-        let mut tracker = Tracker::new(Vec::new(), false);
+        let mut tracker = Tracker::new(Vec::new());
         tracker.observe(&findings, at(0));
         tracker.observe(&findings, at(60));
-        let due = tracker.due(at(60));
+        let due = tracker.due(at(60), false);
         assert_eq!((due.len(), &due[ALERTS_PER_KIND_MAX].identity), (ALERTS_PER_KIND_MAX + 1, &backup));
         tracker.failed(&due[0].identity, at(60));
-        assert_eq!(tracker.due(at(90))[0], due[1]);
+        assert_eq!(tracker.due(at(90), false)[0], due[1]);
     }
 }
