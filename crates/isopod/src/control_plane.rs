@@ -10,7 +10,7 @@ use crate::components::serving::{CONTROLLER_MANAGER, SCHEDULER};
 use crate::config::{Config, ExternalEtcd, Quota};
 use crate::flags::TokenKeys;
 use crate::flags::component_args::error_of;
-use crate::identities::{component, controller_clients};
+use crate::identities::{NodeClients, component, controller_clients};
 use crate::readers::Readers;
 use crate::registry::BoundRegistry;
 use anyhow::{Context, Result};
@@ -51,6 +51,7 @@ pub(crate) struct ControlPlane {
     pub(crate) informers: Informers,
     /// The informers of the other components.
     pub(crate) readers: Readers,
+    pub(crate) clients: NodeClients,
     /// Replaced when it is renewed.
     kubelet_serving: Arc<ServingCertificate>,
     /// Ends when any part fails.
@@ -320,10 +321,12 @@ impl ControlPlane {
         api.start().await.context("failed to start the API server")?;
         let _ = started.send(());
         info!(%address, "API server is ready");
-        let reader = api.in_process(component("system:kube-controller-manager"));
-        let informers = Informers::new(reader, shutdown.clone());
+        let clients = NodeClients::new(api.clone(), config.is_clustered());
+        let informers =
+            Informers::new(clients.of(component("system:kube-controller-manager")), shutdown.clone());
         let mut plane = ControlPlane {
-            readers: Readers::new(&api, &informers, &config.node_name).await,
+            readers: Readers::new(&clients, &informers, &config.node_name).await,
+            clients,
             informers,
             kubelet_serving: served.kubelet.clone(),
             pki: Arc::new(pki),
@@ -344,15 +347,7 @@ impl ControlPlane {
         plane.offer_metrics(config, owner_graph, shutdown).await?;
         plane.run_fake_nodes(config, shutdown);
         crate::registry::start(config, registry, served.apiserver.clone(), &plane, shutdown)?;
-        let (member, admin) = (served.member.as_ref(), plane.admin_client());
-        crate::high_availability::spawn_tasks(
-            config,
-            member,
-            &plane.informers,
-            admin,
-            &mut plane.parts,
-            shutdown,
-        );
+        crate::high_availability::spawn_tasks(config, served.member.as_ref(), &mut plane, shutdown);
         let own = config.clone();
         let on_renewal = Box::new(move |pki: &Pki| write_kubeconfig(&own, pki));
         let renewals = served.keep(plane.pki.clone(), pki_config(config), on_renewal, shutdown.clone());
@@ -379,7 +374,7 @@ impl ControlPlane {
     }
 
     /// Starts a part that cannot fail.
-    fn spawn(&mut self, part: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&mut self, part: impl Future<Output = ()> + Send + 'static) {
         self.parts.spawn(async move {
             part.await;
             Ok(())
@@ -410,15 +405,15 @@ impl ControlPlane {
 
     /// A client with the identity of a node's kubelet.
     pub(crate) fn kubelet_client(&self, node: &str) -> kube::Client {
-        self.api.in_process(UserInfo::authenticated(format!("system:node:{node}"), &[GROUP_NODES]))
+        self.clients.of(UserInfo::authenticated(format!("system:node:{node}"), &[GROUP_NODES]))
     }
-    /// A client in `system:masters`, for the server's own startup tasks.
+    /// A client in `system:masters`, for the server's own tasks. It reaches only this server.
     pub(crate) fn admin_client(&self) -> kube::Client {
         self.api.in_process(UserInfo::authenticated("isopod:server", &[GROUP_MASTERS]))
     }
     /// A client with a component's identity, such as `system:kube-proxy`.
     pub(crate) fn client(&self, user: &str) -> kube::Client {
-        self.api.in_process(component(user))
+        self.clients.of(component(user))
     }
 
     /// The kubelet's serving certificate, and the CA of its clients.

@@ -1,15 +1,17 @@
 //! High availability (HA) settings and tasks of a server.
 
 use crate::config::Config;
+use crate::control_plane::ControlPlane;
 use anyhow::{Context, Result, bail};
 use isopod_cli::output::list;
-use isopod_client::{Informers, SystemClock};
+use isopod_client::SystemClock;
+use isopod_connections::handover::{Departure, Stage};
 use isopod_membership::{
-    Member, Server, VirtualIp, remove_members_of_deleted_nodes, settings_path, shared_cas,
+    Member, OwnApiServer, Server, VirtualIp, remove_members_of_deleted_nodes, settings_path, shared_cas,
 };
 use isopod_pki::shared::Settings;
 use std::pin::Pin;
-use tokio::task::JoinSet;
+use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
 /// The settings that must be equal on all servers.
@@ -94,36 +96,47 @@ fn check_virtual_ip(config: &Config, vip: &VirtualIp) -> Result<()> {
     Ok(vip.prepare()?)
 }
 
-/// Competes for the virtual IP until `stop`. A restart hands it over as soon as the API server stops accepting: clients
-/// that waited for this server would lose their connections when the address moves.
+/// Competes for the virtual IP until `stop`. A server that stops hands it over first. A restart does so as soon as the API
+/// server stops accepting: clients that waited for this server would lose their connections when the address moves.
 fn hold_virtual_ip(
     vip: VirtualIp,
-    admin: kube::Client,
+    plane: &ControlPlane,
     stop: CancellationToken,
 ) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    let (api, address) = (plane.api.clone(), vip.address);
+    let own = OwnApiServer {
+        client: plane.admin_client(),
+        nodes: plane.informers.get().store(),
+        close_connections: Arc::new(move || api.close_connections_to(address)),
+    };
     Box::pin(async move {
-        let resign = stop.child_token();
-        tokio::join!(vip.run(admin, resign.clone()), async {
-            stop.run_until_cancelled(isopod_connections::handover::Stage::Api.paused()).await;
+        let (resign, mut departure) = (stop.child_token(), Departure::delay());
+        tokio::join!(vip.run(own, resign.clone()), async {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = Stage::Api.paused() => {}
+                () = departure.begun() => {}
+            }
             resign.cancel();
-            stop.cancelled().await;
         });
+        drop(departure);
+        stop.cancelled().await;
     })
 }
 
-/// Starts the tasks of an etcd member and of the virtual IP, once the API server is ready. `admin` is in-process.
+/// Starts the tasks of an etcd member and of the virtual IP, once the API server is ready.
 pub(crate) fn spawn_tasks(
     config: &Config,
     member: Option<&Member>,
-    informers: &Informers,
-    admin: kube::Client,
-    parts: &mut JoinSet<Result<()>>,
+    plane: &mut ControlPlane,
     stop: &CancellationToken,
 ) {
     let mut tasks = Vec::new();
-    tasks.extend(virtual_ip(config).map(|vip| hold_virtual_ip(vip, admin.clone(), stop.clone())));
+    tasks.extend(virtual_ip(config).map(|vip| hold_virtual_ip(vip, plane, stop.clone())));
     if let Some(Member { engine, .. }) = member {
-        let (data_dir, informers) = (config.data_dir.clone(), informers.clone());
+        tasks.push(crate::sick_server::follow_others(config, engine.clone(), plane, stop.clone()));
+        let (data_dir, informers, admin) =
+            (config.data_dir.clone(), plane.informers.clone(), plane.admin_client());
         let restart = || isopod_admin::certificates::restart("the CA rotation has reached this server");
         let cas = shared_cas::receive(engine.clone(), &data_dir, restart, stop.clone());
         let removals =
@@ -133,9 +146,6 @@ pub(crate) fn spawn_tasks(
         );
     }
     for task in tasks {
-        parts.spawn(async move {
-            task.await;
-            Ok(())
-        });
+        plane.spawn(task);
     }
 }

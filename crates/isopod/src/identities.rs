@@ -2,11 +2,34 @@
 
 use isopod_api::identity::UserInfo;
 use isopod_apiserver::ApiServer;
+use isopod_client::Fallback;
 use std::sync::Arc;
 
 /// The identity of an in-process component.
 pub(crate) fn component(name: &str) -> UserInfo {
     UserInfo::authenticated(name, &[])
+}
+
+/// Creates the clients of informers and of the node's components. In an HA cluster, they
+/// [use another server](crate::sick_server) while this one's store fails.
+pub(crate) struct NodeClients {
+    pub(crate) api: Arc<ApiServer>,
+    pub(crate) fallback: Option<Fallback>,
+}
+
+impl NodeClients {
+    pub(crate) fn new(api: Arc<ApiServer>, is_clustered: bool) -> Self {
+        Self { api, fallback: is_clustered.then(Fallback::default) }
+    }
+
+    pub(crate) fn of(&self, user: UserInfo) -> kube::Client {
+        match &self.fallback {
+            Some(fallback) => {
+                fallback.client(isopod_apiserver::net::in_process::Service::new(self.api.clone()), user)
+            }
+            None => self.api.in_process(user),
+        }
+    }
 }
 
 /// In-process clients for the controller manager, and for each controller as its service account.

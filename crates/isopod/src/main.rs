@@ -36,6 +36,7 @@ mod registry;
 mod release;
 mod rootless;
 mod server;
+mod sick_server;
 mod small_machine;
 mod spare_thread;
 mod up;
@@ -174,6 +175,9 @@ async fn run(command: Command) -> Result<()> {
         matches!(command, Command::Server(_) | Command::Agent(_) | Command::Kubelet(_) | Command::Runtime(_));
     let _spare = runs_pods.then(spare_thread::SpareThread::keep);
     publish_process_info(&command)?;
+    if matches!(command, Command::Server(_) | Command::Agent(_)) {
+        isopod_files::blocking::spawn(isopod_installation::daemon::watchdog::arm());
+    }
     match command {
         Command::Server(args) => server::run(args).await,
         Command::Agent(args) => agent::command::run(args).await,
@@ -375,6 +379,7 @@ fn main() -> ExitCode {
         let ran = runtime.block_on(run(command)).and_then(|()| output::finish());
         restart::execute_if_requested();
         handover::leave_to_systemd();
+        isopod_installation::daemon::watchdog::disarm();
         // Remaining tasks are blocked on a disk or a file server, possibly forever.
         runtime.shutdown_timeout(left_over);
         session.finish(ran.is_ok());

@@ -5,13 +5,12 @@
 //! Everything else it requests itself, and the API server refuses what its roles lack. The lists here therefore grant
 //! nothing: a missing entry only costs memory.
 
-use crate::identities::component;
+use crate::identities::{NodeClients, component};
 use isopod_api::identity::{GROUP_NODES, UserInfo};
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::layers::{Attributes, Decision, Verb};
 use isopod_client::Informers;
 use std::collections::HashSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// How long an authorization webhook may delay the start. It may run in a pod of this server.
@@ -55,25 +54,25 @@ pub(crate) struct Readers {
 
 impl Readers {
     /// `shared` are the controller manager's informers. The API server must have started.
-    pub(crate) async fn new(api: &Arc<ApiServer>, shared: &Informers, node_name: &str) -> Self {
+    pub(crate) async fn new(clients: &NodeClients, shared: &Informers, node_name: &str) -> Self {
         let node = UserInfo::authenticated(format!("system:node:{node_name}"), &[GROUP_NODES]);
         let (scheduler, proxy, node, ingress) = tokio::join!(
-            informers_of(api, shared, component("system:kube-scheduler"), SCHEDULER),
-            informers_of(api, shared, component("system:kube-proxy"), PROXY),
-            informers_of(api, shared, node, NODE),
-            informers_of(api, shared, component("isopod:ingress"), INGRESS),
+            informers_of(clients, shared, component("system:kube-scheduler"), SCHEDULER),
+            informers_of(clients, shared, component("system:kube-proxy"), PROXY),
+            informers_of(clients, shared, node, NODE),
+            informers_of(clients, shared, component("isopod:ingress"), INGRESS),
         );
         Self { scheduler, proxy, node, ingress }
     }
 }
 
 async fn informers_of(
-    api: &Arc<ApiServer>,
+    clients: &NodeClients,
     shared: &Informers,
     user: UserInfo,
     wanted: Resources,
 ) -> Informers {
-    let mut authorized = HashSet::new();
+    let (api, mut authorized) = (&clients.api, HashSet::new());
     let review = async {
         for &(group, resources) in wanted {
             for &resource in resources {
@@ -91,7 +90,9 @@ async fn informers_of(
             "authorization timed out, so this component keeps caches of its own"
         );
     }
-    shared.borrowing(api.in_process(user), authorized)
+    // A scheduler must lose its Lease together with its server.
+    let client = if wanted == SCHEDULER { api.in_process(user) } else { clients.of(user) };
+    shared.borrowing(client, authorized)
 }
 
 async fn may(api: &ApiServer, user: &UserInfo, verb: Verb, group: &str, resource: &str) -> bool {
@@ -137,7 +138,13 @@ mod tests {
         }
 
         let wanted: Resources = &[("", &["services", "namespaces"])];
-        let proxy = informers_of(&api, &shared, component("system:kube-proxy"), wanted).await;
+        let proxy = informers_of(
+            &NodeClients::new(api.clone(), false),
+            &shared,
+            component("system:kube-proxy"),
+            wanted,
+        )
+        .await;
         assert!(proxy.get::<Service>().has_synced(), "it is the cache that has synced before");
         let refused = Api::<Namespace>::all(proxy.client()).list(&ListParams::default()).await;
         assert!(matches!(refused, Err(kube::Error::Api(status)) if status.code == 403));

@@ -74,6 +74,7 @@ pub mod event_correlator;
 pub mod event_recorder;
 pub mod expectations;
 mod failure_log;
+mod fallback;
 pub mod in_process;
 pub mod index_keys;
 pub mod informer;
@@ -102,6 +103,7 @@ pub use connect::{
 };
 pub use event_recorder::{EventRecorder, EventType, object_reference};
 pub use expectations::Expectations;
+pub use fallback::Fallback;
 pub use in_process::{InProcessIdentity, in_process};
 pub use informer::{CachePosition, Change, CompletedList, Informer, Subscription, batch};
 pub use informers::{GroupResource, Informers, Scope};

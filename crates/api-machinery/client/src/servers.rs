@@ -2,7 +2,7 @@
 //!
 //! Each process picks a server at random, which spreads nodes over all servers, and sticks to it: one set of
 //! connections, and responses in that server's order. The server is health-checked periodically and immediately after a
-//! failed request. On failover, all streams from it are ended, so that no watch waits on a dead machine.
+//! failed request, and left at once if its node goes [`silent`]. On failover, all streams from it are ended, so that no watch waits on a dead machine.
 //!
 //! Credentials, trusted CAs and the server list can be replaced while requests are in flight.
 
@@ -18,6 +18,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use http::{Request, Response, Uri};
 use http_body::Frame;
+use isopod_connections::silent;
 use isopod_metrics::Target;
 use kube::client::Body;
 use parking_lot::RwLock;
@@ -117,11 +118,11 @@ impl Servers {
         kube::Client::new(service, namespace)
     }
 
-    async fn send(
+    pub(crate) async fn send(
         self,
         request: Request<Body>,
         target: Option<Target>,
-    ) -> Result<Response<AbortableBody>, tower::BoxError> {
+    ) -> Result<Response<AbortableBody<Body>>, tower::BoxError> {
         if let Some(kubeconfig) = self.0.kubeconfig.get() {
             kubeconfig.apply(&self);
         }
@@ -135,10 +136,7 @@ impl Servers {
             measurement.finish(target, host(&server.url), answer.as_ref().ok().map(Response::status));
         }
         match answer {
-            Ok(response) => {
-                let lost = Box::pin(server.lost.clone().cancelled_owned());
-                Ok(response.map(|body| AbortableBody { body, lost }))
-            }
+            Ok(response) => Ok(response.map(|body| AbortableBody::new(body, server.lost.clone()))),
             Err(error) => {
                 self.0.doubt.notify_one();
                 Err(error)
@@ -206,15 +204,27 @@ impl Servers {
 
     /// Health-checks the current server and fails over as needed, until `shutdown`.
     pub async fn watch(&self, shutdown: CancellationToken) {
+        let fail_over_from_silence = async {
+            let mut silent = silent::changes();
+            while silent.changed().await.is_ok() {
+                if is_silent(&self.current_url()) {
+                    self.fail_over().await;
+                }
+            }
+        };
+        shutdown
+            .run_until_cancelled(async { tokio::join!(self.check_health(), fail_over_from_silence) })
+            .await;
+    }
+
+    async fn check_health(&self) {
         let mut failures = 0;
         loop {
             let pause = if failures == 0 { HEALTH_INTERVAL } else { HEALTH_RETRY };
             tokio::select! {
-                () = shutdown.cancelled() => return,
                 () = self.0.doubt.notified(), if failures == 0 => {}
                 () = recovery::FAIL_OVER.notified() => {
-                    let server = self.0.state.read().current.clone();
-                    if !self.leave(&server).await {
+                    if !self.fail_over().await {
                         // A new pool of connections. The configuration was valid before.
                         let _ = self.change(|_| {});
                     }
@@ -222,25 +232,26 @@ impl Servers {
                 () = tokio::time::sleep(pause) => {}
             }
             let server = self.0.state.read().current.clone();
-            if is_healthy(&server.client).await {
+            if server.lost.run_until_cancelled(is_healthy(&server.client)).await != Some(false) {
                 failures = 0;
                 continue;
             }
             failures += 1;
-            if failures >= FAILURES_MAX && self.leave(&server).await {
+            if failures >= FAILURES_MAX && self.fail_over().await {
                 failures = 0;
             }
         }
     }
 
     /// Fails over to another healthy server, if there is one.
-    async fn leave(&self, old: &Arc<Server>) -> bool {
-        let (config, mut urls) = {
+    pub async fn fail_over(&self) -> bool {
+        let (config, mut urls, old) = {
             let state = self.0.state.read();
-            (state.config.clone(), state.urls.clone())
+            (state.config.clone(), state.urls.clone(), state.current.clone())
         };
         urls.retain(|url| *url != old.url);
         urls.shuffle(&mut rand::rng());
+        urls.sort_by_key(is_silent);
         for url in urls {
             let lost = CancellationToken::new();
             let Ok(server) = connect(&config, &url, lost.clone()) else { continue };
@@ -248,6 +259,9 @@ impl Servers {
                 continue;
             }
             let mut state = self.0.state.write();
+            if state.current.url != old.url {
+                return true;
+            }
             // Connect again, since the credentials may have been replaced meanwhile.
             let Ok(server) = connect(&state.config, &url, lost) else { continue };
             state.current = server;
@@ -260,6 +274,11 @@ impl Servers {
     }
 }
 
+fn is_silent(url: &Uri) -> bool {
+    let ip = url.host().and_then(|host| host.trim_matches(['[', ']']).parse().ok());
+    ip.is_some_and(|ip| silent::current().contains(ip))
+}
+
 async fn is_healthy(client: &kube::Client) -> bool {
     let Ok(request) = Request::get(HEALTH).body(Body::empty()) else { return false };
     let answer = tokio::time::timeout(HEALTH_TIMEOUT, client.send(request)).await;
@@ -269,15 +288,24 @@ async fn is_healthy(client: &kube::Client) -> bool {
 /// The client failed over while a response was pending.
 #[derive(Debug, thiserror::Error)]
 #[error("lost the connection to the API server")]
-struct ServerLost;
+pub(crate) struct ServerLost;
 
 /// A body that fails when its server is lost.
-struct AbortableBody {
-    body: Body,
+pub(crate) struct AbortableBody<B> {
+    body: B,
     lost: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-impl http_body::Body for AbortableBody {
+impl<B> AbortableBody<B> {
+    pub(crate) fn new(body: B, lost: CancellationToken) -> Self {
+        Self { body, lost: Box::pin(lost.cancelled_owned()) }
+    }
+}
+
+impl<B> http_body::Body for AbortableBody<B>
+where
+    B: http_body::Body<Data = Bytes, Error: Into<tower::BoxError>> + Unpin,
+{
     type Data = Bytes;
     type Error = tower::BoxError;
 

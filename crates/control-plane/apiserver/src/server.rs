@@ -77,6 +77,8 @@ pub struct ApiServer {
     pub(crate) shutdown: CancellationToken,
     /// Cancelled when shutdown begins, which may be before the server stops.
     pub(crate) draining: CancellationToken,
+    /// Closes the connections at one of this machine's addresses.
+    pub(crate) closers: parking_lot::Mutex<std::collections::BTreeMap<std::net::IpAddr, CancellationToken>>,
     pub(crate) termination: Termination,
     pub(crate) started: jiff::Timestamp,
     pub(crate) warm_up: bootstrap::warm_up::WarmUp,
@@ -157,6 +159,7 @@ impl ApiServer {
                 kubelet_streams: isopod_streaming::OpenStreams::default(),
                 version_change: crate::cluster_version::change::VersionChange::default(),
                 draining: shutdown.child_token(),
+                closers: parking_lot::Mutex::default(),
                 termination: Termination::new(
                     config.shutdown_send_retry_after,
                     config.shutdown_watch_grace,

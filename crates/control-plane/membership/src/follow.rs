@@ -20,7 +20,7 @@ use crate::joined::Joined;
 use crate::node_settings::{NAME, NAMESPACE, NodeSettings};
 
 /// URLs of the API servers behind the Service `kubernetes`.
-fn urls(slice: &EndpointSlice) -> Vec<String> {
+pub fn server_urls(slice: &EndpointSlice) -> Vec<String> {
     let port = slice.ports().iter().find_map(|port| port.port()).unwrap_or(443);
     let addresses = slice.endpoints().iter().flat_map(|endpoint| endpoint.addresses());
     let address = addresses.filter_map(|address| address.parse::<std::net::IpAddr>().ok());
@@ -75,7 +75,7 @@ async fn keep_up(
                 Ok(None) | Err(_) => {}
             },
             slice = slices.state() => {
-                let found = slice.ok().flatten().map_or_else(Vec::new, |slice| urls(&slice));
+                let found = slice.ok().flatten().map_or_else(Vec::new, |slice| server_urls(&slice));
                 // With an empty list there would be no server to get updates from.
                 if !found.is_empty() {
                     may_be_forwarded = may_be_forwarded && is_forwarded(&servers, &found).await;
@@ -133,7 +133,7 @@ mod tests {
         let slice = EndpointSlice::from_json(isopod_api::json!({"metadata": {}, "addressType": "IPv4",
             "ports": [{"name": "https", "port": 6443}],
             "endpoints": [{"addresses": ["192.0.2.2"]}, {"addresses": ["192.0.2.1"]}]}));
-        let found = urls(&slice);
+        let found = server_urls(&slice);
         assert_eq!(found, ["https://192.0.2.1:6443", "https://192.0.2.2:6443"]);
     }
 }

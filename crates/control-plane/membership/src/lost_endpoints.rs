@@ -5,7 +5,8 @@
 //!
 //! A server counts as lost when its address has left the `kubernetes` Service, which follows its 15 s lease in the
 //! store, or when its Node is Unknown or gone. Neither test needs the lost server's cooperation, so both hold for
-//! servers of any version.
+//! servers of any version. A server whose store has failed leaves that Service too, but its node keeps running through
+//! another server, and keeps its slices.
 //!
 //! Every server runs this without leader election, which would add its own failover time. A wrong deletion is
 //! harmless: a live server recreates its slice.
@@ -15,16 +16,18 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, OptionFuture};
 use isopod_api::keys::{DNS_MANAGER, INGRESS_MANAGER};
 use isopod_api::kind::ApiObject;
+use isopod_api::view::coordination::Lease;
 use isopod_api::view::core::Node;
 use isopod_api::view::discovery::EndpointSlice;
-use isopod_client::{Api, Change, Informers, Store};
+use isopod_client::{Api, Change, Clock, Informers, Store, SystemClock};
 use isopod_rules::node::is_unreachable;
 use kube::api::{DeleteParams, Preconditions};
+use tokio::net::TcpStream;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
@@ -38,6 +41,10 @@ const SERVERS: &str = "servers";
 /// How long a server must look lost before its slices are deleted, and the pause before a deletion is retried. API
 /// servers rewrite the `kubernetes` endpoints at this interval, and can miss a server that has just started until then.
 const GRACE: Duration = Duration::from_secs(5);
+
+/// A kubelet renews its Lease every 10 s. That of a dead server is at least 15 s old when its slices are due.
+const HEARTBEAT_AGE_MAX: jiff::SignedDuration = jiff::SignedDuration::from_secs(14);
+const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Runs until `stop`. `client` must be allowed to delete EndpointSlices.
 pub fn expire_lost_endpoints(
@@ -73,7 +80,10 @@ async fn run(informers: Informers, client: kube::Client) {
     loop {
         let lost = lost_slices(&slices.store(), &nodes.store());
         for uid in deadlines.update(lost.keys().cloned().collect(), Instant::now()) {
-            delete(&client, &lost[&uid]).await;
+            let node = publisher(&lost[&uid]).and_then(|name| nodes.store().find("", name));
+            if !OptionFuture::from(node.map(|node| is_running(&client, node))).await.unwrap_or(false) {
+                delete(&client, &lost[&uid]).await;
+            }
         }
         match deadlines.next() {
             Some(next) => drop(tokio::time::timeout_at(next, changed.notified()).await),
@@ -107,6 +117,18 @@ fn is_lost(node: Option<&Node>, api_servers: &[IpAddr]) -> bool {
     let has_left =
         !api_servers.is_empty() && !own.is_empty() && !own.iter().any(|ip| api_servers.contains(ip));
     has_left || is_unreachable(node)
+}
+
+/// Whether the kubelet sends heartbeats. Its port tells of a stop sooner than its Lease does.
+async fn is_running(client: &kube::Client, node: Arc<Node>) -> bool {
+    let lease = Api::<Lease>::namespaced(client.clone(), "kube-node-lease").get(node.name()).await;
+    let renewed = lease.ok().and_then(|lease| lease.spec().renew_time().get());
+    if renewed.is_none_or(|renewed| SystemClock.now().duration_since(renewed) > HEARTBEAT_AGE_MAX) {
+        return false;
+    }
+    let port = u16::try_from(node.status().daemon_endpoints().kubelet_endpoint().port()).unwrap_or_default();
+    let Some(ip) = addresses(&node).first().copied() else { return false };
+    matches!(timeout(CONNECT_TIME_MAX, TcpStream::connect((ip, port))).await, Ok(Ok(_)))
 }
 
 fn addresses(node: &Node) -> Vec<IpAddr> {

@@ -34,7 +34,7 @@ pub enum Health {
     Follower,
     /// It runs, but knows no leader.
     NoLeader,
-    /// It runs, but its disk rejects writes or does not answer.
+    /// It runs, but its disk is full, rejects writes or does not answer.
     DiskFault,
     /// It does not answer, or another member answers at its address.
     Unreachable,
@@ -58,8 +58,9 @@ pub struct MemberState {
 impl MemberState {
     fn new(member: &Member, status: Option<&StatusResponse>) -> Self {
         let own = status.filter(|status| status.header.as_ref().is_some_and(|h| h.member_id == member.id));
-        let is_disk_fault =
-            |error: &String| [isopod_kv::LOG_FAILED, isopod_kv::LOG_STALLED].contains(&error.as_str());
+        let is_disk_fault = |error: &String| {
+            [isopod_kv::LOG_FAILED, isopod_kv::LOG_STALLED, isopod_kv::LOG_FULL].contains(&error.as_str())
+        };
         let health = match own.map(|status| status.leader) {
             None => Health::Unreachable,
             Some(_) if own.is_some_and(|status| status.errors.iter().any(is_disk_fault)) => Health::DiskFault,

@@ -71,6 +71,9 @@ fn run_as(
         let wake = Arc::new(Wake::default());
         let proxy = Proxy::new(shutdown.clone(), Limits::of_process(), config.neighbours.take(), true);
         proxy.challenges.get_or_init(|| Challenges::new(client.clone()));
+        tokio::spawn(
+            shutdown.clone().run_until_cancelled_owned(proxy.upstreams.clone().avoid_silent_nodes()),
+        );
         let watcher = Watcher { client: client.clone(), shutdown: shutdown.clone(), wake: wake.clone() };
         let mut controller = Controller {
             role,
@@ -131,8 +134,8 @@ fn run_as(
                 () = due => {}
             }
         }
-        // The requests have had their time, and new clients are waiting.
-        if isopod_connections::handover::is_restarting() {
+        // The requests have had their time. In a restart, new clients are waiting.
+        if isopod_connections::handover::is_restarting() || isopod_connections::handover::is_draining() {
             return;
         }
         controller.proxy.tasks.close();

@@ -1,4 +1,4 @@
-//! Lists NATed connections, and deletes UDP conntrack entries of removed endpoints, over ctnetlink.
+//! Lists NATed and unanswered connections, and deletes the conntrack entries of lost endpoints, over ctnetlink.
 //!
 //! The kernel applies the NAT decision of a connection's first packet to all later ones. TCP notices a dead peer, but a
 //! UDP client that keeps its source port would send to a dead address forever. So when the endpoints of a UDP frontend
@@ -23,6 +23,9 @@ const CTA_IP_V6_DST: u16 = 4;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
+const CTA_STATUS: u16 = 3;
+const CTA_STATUS_MASK: u16 = 26;
+const IPS_SEEN_REPLY: u32 = 2;
 const CTA_PROTOINFO: u16 = 4;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
@@ -33,14 +36,13 @@ const TCP_OPEN: std::ops::RangeInclusive<u8> = 2..=5;
 const AF_INET: u8 = 2;
 const AF_INET6: u8 = 10;
 
-/// A tracked UDP connection.
+/// A tracked connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flow {
     /// The original destination.
     pub to: SocketAddr,
     /// The reply source: the endpoint, if the connection was NATed.
     pub answered_by: SocketAddr,
-    family: u8,
     /// The original tuple as a netlink attribute, which identifies the entry for deletion.
     original: Vec<u8>,
 }
@@ -94,14 +96,34 @@ pub fn delete_udp(
     let mut deleted = 0;
     for family in [AF_INET, AF_INET6].into_iter().take(if ipv6 { 2 } else { 1 }) {
         let request = request(CT_GET, DUMP, family, &[]);
-        let flows = channel.list(&request, |message| flow(family, message.attributes()).filter(&is_stale))?;
-        for flow in flows {
-            match channel.ask(&request_delete(&flow), |_| {}) {
-                Ok(()) => deleted += 1,
-                // The entry has expired meanwhile.
-                Err(error) if error.is_not_found() => {}
-                Err(error) => return Err(error),
-            }
+        let flows = channel.list(&request, |message| udp_flow(message.attributes()).filter(&is_stale))?;
+        deleted += delete(channel, &flows)?;
+    }
+    Ok(deleted)
+}
+
+/// The connections of both IP families to which nothing has replied yet.
+pub fn list_unanswered(channel: &mut Channel) -> Result<Vec<Flow>, NetlinkError> {
+    let mut filter = Vec::new();
+    wire::number(&mut filter, CTA_STATUS, 0);
+    wire::number(&mut filter, CTA_STATUS_MASK, IPS_SEEN_REPLY);
+    // Kernels before 5.15 ignore the filter.
+    let unanswered = |data: &[u8]| {
+        let status = u32::from_be_bytes(*find(data, CTA_STATUS)?.first_chunk()?);
+        (status & IPS_SEEN_REPLY == 0).then(|| flow(data))?
+    };
+    channel.list(&request(CT_GET, DUMP, 0, &filter), |message| unanswered(message.attributes()))
+}
+
+/// Deletes conntrack entries, and returns how many still existed.
+pub fn delete(channel: &mut Channel, flows: &[Flow]) -> Result<u64, NetlinkError> {
+    let mut deleted = 0;
+    for flow in flows {
+        let family = if flow.to.is_ipv4() { AF_INET } else { AF_INET6 };
+        match channel.ask(&request(CT_DELETE, ACK, family, &flow.original), |_| {}) {
+            Ok(()) => deleted += 1,
+            Err(error) if error.is_not_found() => {}
+            Err(error) => return Err(error),
         }
     }
     Ok(deleted)
@@ -113,18 +135,16 @@ fn request(kind: u16, flags: u16, family: u8, attributes: &[u8]) -> Vec<u8> {
     out
 }
 
-fn request_delete(flow: &Flow) -> Vec<u8> {
-    request(CT_DELETE, ACK, flow.family, &flow.original)
+fn udp_flow(data: &[u8]) -> Option<Flow> {
+    let protocol = dig(data, &[CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_PROTO_NUM])?;
+    (protocol == [Protocol::Udp.number()]).then(|| flow(data))?
 }
 
-fn flow(family: u8, data: &[u8]) -> Option<Flow> {
+fn flow(data: &[u8]) -> Option<Flow> {
     let (tuple, reply) = (find(data, CTA_TUPLE_ORIG)?, find(data, CTA_TUPLE_REPLY)?);
-    if dig(tuple, &[CTA_TUPLE_PROTO, CTA_PROTO_NUM])? != [Protocol::Udp.number()] {
-        return None;
-    }
     let mut original = Vec::new();
     wire::nested(&mut original, CTA_TUPLE_ORIG, |out| out.extend(tuple));
-    Some(Flow { to: end(tuple, false)?, answered_by: end(reply, true)?, family, original })
+    Some(Flow { to: end(tuple, false)?, answered_by: end(reply, true)?, original })
 }
 
 /// The source or destination of a tuple.
@@ -191,13 +211,13 @@ mod tests {
             [tuple(CTA_TUPLE_ORIG, client, service, proto), tuple(CTA_TUPLE_REPLY, pod, client, proto)]
                 .concat()
         };
-        let got = flow(AF_INET, &of(UDP)).unwrap();
+        let got = udp_flow(&of(UDP)).unwrap();
         assert_eq!((got.to, got.answered_by), (service.into(), pod.into()));
         assert_eq!(got.original, tuple(CTA_TUPLE_ORIG, client, service, UDP));
-        assert_eq!(flow(AF_INET, &of(6)), None);
+        assert_eq!(udp_flow(&of(6)), None);
         for cut in 0..of(UDP).len() {
             // Truncated input causes no out-of-bounds read.
-            let _ = flow(AF_INET, &of(UDP)[..cut]);
+            let _ = udp_flow(&of(UDP)[..cut]);
         }
     }
 }

@@ -7,7 +7,7 @@
 //! first packet does not wait for ARP, and no pod can take over another's address by ARP spoofing.
 //!
 //! Pods on other nodes are reached by direct routes where the nodes share a link that [carries pod traffic](probe), and
-//! otherwise over WireGuard or VXLAN.
+//! otherwise over WireGuard or VXLAN. A node that stops answering is [avoided](silence).
 //!
 //! State that must survive a restart is on disk: one file per address ([`addresses`]), and the pod CIDR. Kernel state
 //! is created idempotently, so a new process adopts what the previous one left, and [`purge`] removes all of it.
@@ -46,6 +46,7 @@ pub mod routes;
 mod ruleless;
 mod rules;
 mod service_cidrs;
+mod silence;
 mod sources;
 mod sysctl;
 mod udp;

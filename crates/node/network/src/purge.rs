@@ -13,7 +13,7 @@ use std::path::Path;
 pub fn purge(state_dir: &Path) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
         let mut failures = Vec::new();
-        for table in [TABLE, overlay::TABLE] {
+        for table in [TABLE, overlay::TABLE, crate::load_balancer::relay::TABLE] {
             failures.extend(tables::remove(table).await.err().map(Error::Tables));
         }
         // After a failure the record stays, for the next attempt.

@@ -183,7 +183,10 @@ mod tests {
         let sources = crate::sources::table(Some([10, 42, 0, 1].into()), &leases);
         let [overlay, overlay6] =
             [Family::V4, Family::V6].map(|one| crate::overlay::filter(one, &ips.into()));
-        nft::assert_equivalent(&[tables.clone(), sources, overlay, overlay6, deletion, tables], |script| {
+        let [relay, relay6] =
+            ips.map(|ip| crate::load_balancer::relay::script(Family::of(ip), &[(ip, ip)].into()));
+        let scripts = [tables.clone(), sources, overlay, overlay6, relay, relay6, deletion, tables];
+        nft::assert_equivalent(&scripts, |script| {
             nft::block_on(isopod_netfilter::apply(&mut Netlink::default(), script.clone())).unwrap();
         });
     }

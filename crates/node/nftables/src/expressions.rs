@@ -7,8 +7,8 @@ use super::field::{Constant, Field, REGISTER_BYTES};
 use super::rule::{QueueSupport, Relation, Statement};
 use super::script::TableFamily;
 use super::sets::{self, DATA_VALUE, LIST_ITEM};
-use crate::Family;
 use crate::wire::{attribute, nested, number, text};
+use crate::{Family, Protocol};
 
 // linux/netfilter/nf_tables.h. Each expression numbers its attributes; the functions below name them.
 const EXPRESSION_NAME: u16 = 1;
@@ -39,6 +39,7 @@ const CT_SRC_IP: u32 = 19;
 const CT_DST_IP: u32 = 20;
 const CT_SRC_IP6: u32 = 21;
 const CT_DST_IP6: u32 = 22;
+const STATE_INVALID: u32 = 0x1;
 const STATE_ESTABLISHED_RELATED: u32 = 0x6;
 const STATE_NEW: u32 = 0x8;
 const STATUS_DNAT: u32 = 0x20;
@@ -54,6 +55,9 @@ const REJECT_ICMP: u32 = 0;
 const REJECT_TCP_RESET: u32 = 1;
 
 const ETHER_ARP: u16 = 0x0806;
+const TCP_FLAGS: (u32, u32, u32) = (TRANSPORT_HEADER, 13, 1);
+const TCP_SYN: u8 = 0x02;
+const TCP_FIN_RST: u8 = 0x05;
 
 /// The name of an anonymous set, which the kernel completes.
 pub(super) const ANONYMOUS_SET: &str = "__set%d";
@@ -125,6 +129,14 @@ impl Compiler<'_> {
             Statement::ToLocal => self.is_local(FIB_DESTINATION),
             Statement::IsNew => self.has_bits("ct", CT_STATE, STATE_NEW, NOT_EQUAL),
             Statement::IsEstablished => self.has_bits("ct", CT_STATE, STATE_ESTABLISHED_RELATED, NOT_EQUAL),
+            Statement::IsInvalid => self.has_bits("ct", CT_STATE, STATE_INVALID, NOT_EQUAL),
+            Statement::LacksSyn => self.has_tcp_flags(TCP_SYN, EQUAL),
+            Statement::HasFinOrReset => self.has_tcp_flags(TCP_FIN_RST, NOT_EQUAL),
+            Statement::Duplicate(via) => {
+                let via = Constant::Address(*via).bytes(false);
+                self.expression("immediate", &[(1, FIRST_REGISTER)], &|out| data(out, 2, &via));
+                self.simple("dup", &[(1, FIRST_REGISTER)]);
+            }
             Statement::IsDnat => self.has_bits("ct", CT_STATUS, STATUS_DNAT, NOT_EQUAL),
             Statement::IsRedirect(Family::V4) => self.is_icmp(Family::V4, 5),
             Statement::IsRedirect(Family::V6) => self.is_icmp(Family::V6, 137),
@@ -363,6 +375,13 @@ impl Compiler<'_> {
         self.require_transport(if family == Family::V4 { 1 } else { 58 });
         self.payload(FIRST_REGISTER, (TRANSPORT_HEADER, 0, 1));
         self.compare(EQUAL, &[icmp_type]);
+    }
+
+    fn has_tcp_flags(&mut self, flags: u8, operator: u32) {
+        self.require_transport(Protocol::Tcp.number());
+        self.payload(FIRST_REGISTER, TCP_FLAGS);
+        self.bitwise(&[flags], &[0]);
+        self.compare(operator, &[0]);
     }
 
     fn change_mark(&mut self, mask: u32, xor: u32) {

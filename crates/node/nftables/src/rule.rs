@@ -4,6 +4,7 @@ use super::field::{Constant, Field};
 use super::joined;
 use crate::Family;
 use std::fmt;
+use std::net::IpAddr;
 
 /// A rule.
 pub type Rule = Vec<Statement>;
@@ -62,6 +63,12 @@ pub enum Statement {
     IsNew,
     /// Matches later packets of a connection, and related ones such as ICMP errors.
     IsEstablished,
+    /// Matches a packet that fits no tracked connection, and cannot begin one.
+    IsInvalid,
+    /// Matches a TCP segment without the flag SYN.
+    LacksSyn,
+    /// Matches a TCP segment with the flag FIN or RST.
+    HasFinOrReset,
     /// Matches a connection whose destination was translated.
     IsDnat,
     /// Matches an ICMP redirect.
@@ -100,6 +107,8 @@ pub enum Statement {
     /// Hands the packet, unchanged, to the transparent socket on this port of the incoming link's address. Only for the
     /// families `ip` and `ip6`, after a match on TCP or UDP.
     Tproxy(u16),
+    /// Sends an unchanged copy of the packet to this next hop. Only for the families `ip` and `ip6`.
+    Duplicate(IpAddr),
     /// Answers with an ICMP "port unreachable". Only for the families `ip` and `ip6`.
     Reject,
     /// Answers with a TCP reset.
@@ -196,6 +205,10 @@ impl fmt::Display for Statement {
             Self::ToLocal => f.write_str("fib daddr type local"),
             Self::IsNew => f.write_str("ct state new"),
             Self::IsEstablished => f.write_str("ct state established,related"),
+            Self::IsInvalid => f.write_str("ct state invalid"),
+            Self::LacksSyn => f.write_str("tcp flags & syn == 0"),
+            Self::HasFinOrReset => f.write_str("tcp flags & (fin | rst) != 0"),
+            Self::Duplicate(via) => write!(f, "dup to {via}"),
             Self::IsDnat => f.write_str("ct status dnat"),
             Self::IsRedirect(Family::V4) => f.write_str("icmp type redirect"),
             Self::IsRedirect(Family::V6) => f.write_str("icmpv6 type nd-redirect"),

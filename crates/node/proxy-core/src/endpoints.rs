@@ -5,7 +5,8 @@
 //! ready, those which are terminating but still serving.
 
 use crate::input::{Endpoint, Family, ServicePort};
-use std::net::SocketAddr;
+use std::collections::HashSet;
+use std::net::{IpAddr, SocketAddr};
 
 /// The endpoints of one Service port in one family, sorted, each once.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -52,6 +53,18 @@ pub fn select(endpoints: &[Endpoint], port: &ServicePort, family: Family) -> Sel
         local,
         serving,
     }
+}
+
+/// Removes the endpoints on silent nodes, except from a port that would have no other endpoint.
+pub fn avoid_silent(endpoints: &mut Vec<Endpoint>, is_silent: impl Fn(IpAddr) -> bool) {
+    let port = |e: &Endpoint| (e.port_name.clone(), e.protocol, Family::of(e.address));
+    if !endpoints.iter().any(|e| is_silent(e.address)) {
+        return;
+    }
+    let usable =
+        endpoints.iter().filter(|e| (e.ready || e.serving && e.terminating) && !is_silent(e.address));
+    let served: HashSet<_> = usable.map(port).collect();
+    endpoints.retain(|e| !is_silent(e.address) || !served.contains(&port(e)));
 }
 
 /// Narrows ready endpoints by their hints.
@@ -153,5 +166,21 @@ mod tests {
         let ipv6 = Endpoint { address: [0xfd00; 8].into(), ..endpoint(1, "rl") };
         assert_eq!(local_endpoint_count(&[endpoint(1, "rl"), ipv6]), 1);
         assert_eq!(local_endpoint_count(&[endpoint(1, "l")]), 0);
+    }
+
+    #[test]
+    fn endpoints_on_silent_nodes_are_avoided_unless_they_are_the_last_of_their_port() {
+        let left = |mut endpoints: Vec<Endpoint>| {
+            avoid_silent(&mut endpoints, |ip| ip <= IpAddr::from([10, 0, 0, 2]));
+            Vec::from_iter(endpoints.iter().map(|e| e.address.to_string()))
+        };
+        let silent = || vec![endpoint(1, "r"), endpoint(2, "r")];
+        let with = |other: Endpoint| left([silent(), vec![other]].concat());
+        assert_eq!(with(endpoint(3, "r")), ["10.0.0.3"]);
+        assert_eq!(with(endpoint(3, "st")), ["10.0.0.3"]);
+        assert_eq!(left(silent()).len(), 2);
+        assert_eq!(with(endpoint(3, "")).len(), 3);
+        assert_eq!(with(Endpoint { port_name: "other".into(), ..endpoint(3, "r") }).len(), 3);
+        assert_eq!(with(Endpoint { address: [0xfd00; 8].into(), ..endpoint(3, "r") }).len(), 3);
     }
 }

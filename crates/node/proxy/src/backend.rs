@@ -7,6 +7,7 @@ use crate::nftables::Nftables;
 use crate::userspace::{self, Userspace, UserspaceError};
 use crate::{Config, Error};
 use futures::future::BoxFuture;
+use isopod_connections::silent::AddressSet;
 use isopod_netfilter::NftablesError;
 use isopod_netfilter::netlink::NetlinkError;
 use isopod_proxy_core::Frontend;
@@ -51,6 +52,11 @@ pub(crate) trait Backend: Send {
 
     /// Applies pending changes. After an error, the next call does a full resync.
     fn sync(&mut self) -> BoxFuture<'_, Result<SyncOutcome, Failure>>;
+
+    /// Lets the connection attempts that wait for a silent endpoint choose again.
+    fn redirect_unanswered(&mut self, _: AddressSet) -> BoxFuture<'_, ()> {
+        Box::pin(async {})
+    }
 
     /// Tells the next [`check`](Self::check) of a change in nftables.
     fn note(&mut self, _: isopod_netfilter::monitor::Change) {}

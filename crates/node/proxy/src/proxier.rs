@@ -9,6 +9,7 @@ use crate::metrics::{self, SYNC_DURATION, SYNC_FAILURES};
 use isopod_api::view::core::Service;
 use isopod_api::view::discovery::EndpointSlice;
 use isopod_client::object_reference;
+use isopod_connections::silent::{self, AddressSet};
 use isopod_proxy_core::endpoints;
 use isopod_proxy_core::input::Endpoint;
 use std::collections::BTreeMap;
@@ -23,6 +24,10 @@ pub(crate) struct Proxier<'a> {
     node: NodeInfo,
     /// Where the DNS server of this process listens.
     pub(crate) dns_listening: Vec<SocketAddr>,
+    /// The addresses on nodes that do not answer.
+    silent: AddressSet,
+    /// Whether connection attempts may still wait for one of them.
+    has_stranded: bool,
     pub(crate) backend: Box<dyn Backend>,
     health: Arc<Health>,
     /// Health check changes by Service, which are published once their rules are applied.
@@ -39,7 +44,14 @@ impl<'a> Proxier<'a> {
         shutdown: CancellationToken,
     ) -> Self {
         let (node, checks) = (NodeInfo::default(), BTreeMap::new());
-        Self { config, node, dns_listening: Vec::new(), backend, health, checks, shutdown }
+        let (dns_listening, silent) = (Vec::new(), silent::current());
+        Self { config, node, dns_listening, silent, has_stranded: false, backend, health, checks, shutdown }
+    }
+
+    /// Updates the silent addresses, and returns the previous ones. The affected Services must be set again.
+    pub(crate) fn set_silent(&mut self, silent: AddressSet) -> AddressSet {
+        self.has_stranded = !silent.is_empty();
+        std::mem::replace(&mut self.silent, silent)
     }
 
     /// Updates the node. Returns true if the change affects every Service.
@@ -74,6 +86,7 @@ impl<'a> Proxier<'a> {
         for slice in slices {
             convert::endpoints(slice, &self.config.node_name, &self.node, &mut all);
         }
+        endpoints::avoid_silent(&mut all, |ip| self.silent.contains(ip));
         let is_dns = self.config.local_dns.is_some() && name == local_dns::SERVICE;
         if is_dns && local_dns::is_built_in(object, slices) {
             local_dns::select(&mut all, &self.dns_listening);
@@ -99,6 +112,9 @@ impl<'a> Proxier<'a> {
                 return Err(error);
             }
         };
+        if std::mem::take(&mut self.has_stranded) {
+            self.backend.redirect_unanswered(self.silent.clone()).await;
+        }
         for (name, check) in std::mem::take(&mut self.checks) {
             self.health.set_service(name, check);
         }

@@ -20,6 +20,7 @@ use isopod_client::{
     Change, Clock, EventRecorder, EventType, Informer, Informers, ObjectKey, Scope, SystemClock,
     object_reference,
 };
+use isopod_connections::silent::{self, AddressSet};
 use isopod_netfilter::monitor::{self, Monitor};
 use isopod_rules::traffic::Activation;
 use parking_lot::Mutex;
@@ -193,6 +194,18 @@ impl Sources {
         self.dirty.services.lock().insert(local_dns::SERVICE.to_owned());
     }
 
+    /// Records which addresses are silent, for the next [`drain`](Self::drain).
+    fn set_silent(&self, proxier: &mut Proxier<'_>, silent: &AddressSet) {
+        let before = proxier.set_silent(silent.clone());
+        let slices = self.slices.store().list();
+        let affected = slices.iter().filter(|slice| {
+            let addresses = slice.endpoints().iter().filter_map(|endpoint| endpoint.addresses().first());
+            addresses.filter_map(isopod_api::ip::parse).any(|ip| before.contains(ip) != silent.contains(ip))
+        });
+        let names = Vec::from_iter(affected.filter_map(|slice| service_of(slice)));
+        self.dirty.services.lock().extend(names);
+    }
+
     /// The nftables rules outlive this process and its DNS server, so they are pointed at other nodes' servers.
     async fn hand_over_dns(&self, config: &Config, proxier: &mut Proxier<'_>) {
         self.set_dns(proxier, Vec::new());
@@ -226,6 +239,7 @@ pub(crate) async fn run(
 ) -> Result<(), Error> {
     let sources = Sources::start(config, informers, &health);
     let backend = backend::start(mode, NodeInfo::default().view(config)).await?;
+    let mut silent = silent::changes();
     let mut proxier = Proxier::new(config, backend, health.clone(), shutdown.clone());
     tokio::select! {
         () = shutdown.cancelled() => return Ok(()),
@@ -271,6 +285,7 @@ pub(crate) async fn run(
         tokio::select! {
             () = shutdown.cancelled() => break,
             listening = dns_change(&mut dns) => sources.set_dns(&mut proxier, listening),
+            Ok(()) = silent.changed() => sources.set_silent(&mut proxier, &silent::current()),
             () = sources.dirty.wake.notified() => {
                 let earliest = (started + period).max(Instant::now() + SETTLE);
                 tokio::time::sleep_until(earliest).await;

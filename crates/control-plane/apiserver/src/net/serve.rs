@@ -4,7 +4,7 @@
 //! watches, goes out in one write. Requests that do more than copy bytes from the cache get their own task.
 
 use futures::future::BoxFuture;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -89,6 +89,8 @@ impl ApiServer {
                 let acceptor = TlsAcceptor::from(with_sni(&tls, &self.config.named_certificates, local.ip()));
                 let stream = isopod_connections::liveness::MonitoredStream::new(stream);
                 let (server, shutdown) = (Arc::clone(&self), shutdown.clone());
+                let new = || shutdown.child_token();
+                let closer = self.closers.lock().entry(local.ip().to_canonical()).or_insert_with(new).clone();
                 connections.spawn(async move {
                     let mut in_flight = Some(in_flight);
                     let opened = tokio::select! {
@@ -102,9 +104,7 @@ impl ApiServer {
                     let peer = PeerCertificates(chain.iter().map(|c| c.clone().into_owned()).collect());
                     let open = Stage::Api.begin_until_paused();
                     drop(in_flight);
-                    server
-                        .connection_from(Box::new(stream), peer, Some((from, permit)), open, shutdown)
-                        .await;
+                    server.connection_from(Box::new(stream), peer, Some((from, permit)), open, closer).await;
                 });
             }
             drop(listener);
@@ -122,6 +122,13 @@ impl ApiServer {
                 tracing::warn!("graceful shutdown timed out with requests still in flight");
             }
         })
+    }
+
+    /// Closes the present connections to one of this machine's addresses, once their requests have finished.
+    pub fn close_connections_to(&self, address: IpAddr) {
+        if let Some(closer) = self.closers.lock().remove(&address) {
+            closer.cancel();
+        }
     }
 
     /// Serves one connection from an unknown address.

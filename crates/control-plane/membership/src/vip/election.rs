@@ -1,7 +1,8 @@
 //! Decides when a server writes the Lease of the virtual IP, and how long it may hold the address.
 //!
 //! The holder counts [`HOLD`] from when it sent its last successful write; the others count the longer [`TAKEOVER`] from
-//! when they saw it. So the holder lets go first, whatever the clocks of the machines show.
+//! when they saw it. So the holder lets go first, whatever the clocks of the machines show. Only a cordoned holder loses the
+//! Lease while it renews it, and learns of that at once.
 
 use std::time::Duration;
 
@@ -17,12 +18,17 @@ const HOLD: Duration = Duration::from_millis(1500);
 /// leader, that election runs at the same time and takes no longer.
 pub(super) const TAKEOVER: Duration = Duration::from_secs(2);
 
+/// How long a cordoned holder keeps the Lease. `kubectl drain` posts its evictions meanwhile, and would not repeat them.
+const CORDON_GRACE: Duration = Duration::from_secs(3);
+
 /// Who has the Lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Holder {
     Nobody,
     ThisServer,
     OtherServer,
+    /// Another server, whose node is cordoned while this server's is not.
+    CordonedServer,
 }
 
 /// One server's view of the election.
@@ -30,22 +36,27 @@ pub(super) enum Holder {
 pub(super) struct Election {
     next_write: Instant,
     holds_until: Option<Instant>,
+    /// Since when the holder is known to be cordoned.
+    cordoned: Option<Instant>,
 }
 
 impl Election {
     pub(super) fn new(holder: Holder, now: Instant) -> Self {
-        let mut election = Election { next_write: now, holds_until: None };
+        let mut election = Election { next_write: now, holds_until: None, cordoned: None };
         election.observe(holder, now);
         election
     }
 
     /// Records a new version of the Lease.
     pub(super) fn observe(&mut self, holder: Holder, now: Instant) {
-        match holder {
-            Holder::Nobody => *self = Election { next_write: now, holds_until: None },
-            Holder::OtherServer => *self = Election { next_write: now + TAKEOVER, holds_until: None },
-            Holder::ThisServer => {}
-        }
+        self.cordoned = (holder == Holder::CordonedServer).then(|| self.cordoned.unwrap_or(now));
+        self.next_write = match holder {
+            Holder::ThisServer => return,
+            Holder::Nobody => now,
+            _ if self.cordoned.is_some_and(|since| now >= since + CORDON_GRACE) => now,
+            Holder::OtherServer | Holder::CordonedServer => now + TAKEOVER,
+        };
+        self.holds_until = None;
     }
 
     /// Records the outcome of a write.
@@ -104,5 +115,17 @@ mod tests {
         assert_eq!((election.holds(now), election.next_write()), (false, now + TAKEOVER));
         election.observe(Holder::Nobody, now);
         assert_eq!(election.next_write(), now);
+    }
+
+    #[test]
+    fn cordoned_holder_loses_the_vip_after_the_grace_unless_it_is_uncordoned() {
+        let (start, later) = (Instant::now(), Instant::now() + CORDON_GRACE);
+        let mut election = Election::new(Holder::CordonedServer, start);
+        assert_eq!(election.next_write(), start + TAKEOVER);
+        election.observe(Holder::CordonedServer, later);
+        assert_eq!(election.next_write(), later);
+        election.observe(Holder::OtherServer, later);
+        election.observe(Holder::CordonedServer, later);
+        assert_eq!(election.next_write(), later + TAKEOVER);
     }
 }

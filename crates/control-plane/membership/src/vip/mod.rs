@@ -8,14 +8,16 @@ mod election;
 
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::coordination::{Lease, LeaseSpec};
+use isopod_api::view::core::Node;
 use isopod_api::view::{Time, View};
-use isopod_client::{Api, Clock, SystemClock, Watch};
-use isopod_connections::virtual_ip::Link;
+use isopod_client::{Api, Clock, Store, SystemClock, Watch};
+use isopod_connections::virtual_ip::{Link, Rank};
 use jiff::Timestamp;
 use kube::api::{ListParams, PostParams};
 use tokio::net::TcpStream;
@@ -38,6 +40,35 @@ const PROBE_TIME_MAX: Duration = Duration::from_millis(300);
 const ANNOUNCE_FIRST: u64 = 8;
 /// After that it is announced with every so many renewals, for hosts that missed the first announcements.
 const ANNOUNCE_EVERY: u64 = 20;
+
+/// While a successor announces the address, the server keeps it, and asks its clients to reconnect after each of these
+/// pauses. A client that is not asked finds out by a failed request.
+const HANDOVER_PAUSES: [Duration; 4] =
+    [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(60), Duration::from_millis(120)];
+
+/// What the holder of a virtual IP needs from its own API server.
+#[derive(Clone)]
+pub struct OwnApiServer {
+    /// A client that reaches no other server.
+    pub client: kube::Client,
+    /// The cached Nodes.
+    pub nodes: Store<Node>,
+    /// Closes the connections to the virtual IP once their requests have finished.
+    pub close_connections: Arc<dyn Fn() + Send + Sync>,
+}
+
+impl OwnApiServer {
+    async fn release(&self, attachment: Option<Attachment>) {
+        for pause in HANDOVER_PAUSES.into_iter().filter(|_| attachment.is_some()) {
+            tokio::time::sleep(pause).await;
+            (self.close_connections)();
+        }
+    }
+
+    fn is_cordoned(&self, node: &str) -> bool {
+        self.nodes.find("", node).is_some_and(|node| node.spec().unschedulable())
+    }
+}
 
 /// A server's part in holding a virtual IP.
 #[derive(Debug, Clone)]
@@ -113,16 +144,20 @@ impl VirtualIp {
         Ok(Link::open(self.address, self.node_ip)?.remove()?)
     }
 
-    /// Competes for the address until `stop`, and then hands it over. `client` must reach this server's own API server.
-    pub fn run(self, client: kube::Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    /// Competes for the address until `stop`, and then hands it over.
+    pub fn run(self, own: OwnApiServer, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let leases = Api::namespaced(client.clone(), NAMESPACE);
-            while let Some(error) = stop.run_until_cancelled(self.compete(&client, &leases)).await {
+            let (leases, mut attachment) = (Api::namespaced(own.client.clone(), NAMESPACE), None);
+            while let Some(error) =
+                stop.run_until_cancelled(self.compete(&own, &leases, &mut attachment)).await
+            {
                 warn!(address = %self.address, error = error.report(), "failed to hold the API's virtual IP");
+                attachment = None;
                 self.resign(&leases).await;
                 stop.run_until_cancelled(tokio::time::sleep(ABSTAIN)).await;
             }
             self.resign(&leases).await;
+            own.release(attachment).await;
         })
     }
 
@@ -144,8 +179,13 @@ impl VirtualIp {
     }
 
     /// Takes part in the election until the address cannot be configured.
-    async fn compete(&self, client: &kube::Client, leases: &Api<Lease>) -> Error {
-        let mut watch = Watch::<Lease>::object(client.clone(), Some(NAMESPACE), &self.lease_name());
+    async fn compete(
+        &self,
+        own: &OwnApiServer,
+        leases: &Api<Lease>,
+        attachment: &mut Option<Attachment>,
+    ) -> Error {
+        let mut watch = Watch::<Lease>::object(own.client.clone(), Some(NAMESPACE), &self.lease_name());
         // The watch logs its own failures and retries.
         let mut lease = loop {
             if let Ok(lease) = watch.state().await {
@@ -153,14 +193,23 @@ impl VirtualIp {
             }
         };
         let mut election = Election::new(self.holder(lease.as_ref()), Instant::now());
-        let (mut attachment, mut was_refused) = (None, false);
+        let mut was_refused = false;
         loop {
             tokio::select! {
                 biased;
                 state = watch.state() => {
                     if let Ok(new) = state && new != lease {
                         lease = new;
-                        election.observe(self.holder(lease.as_ref()), Instant::now());
+                        let name = lease.as_ref().and_then(|lease| lease.spec().holder_identity());
+                        let is_cordoned = name.is_some_and(|name| own.is_cordoned(name));
+                        let holder = match self.holder(lease.as_ref()) {
+                            Holder::OtherServer if is_cordoned && !own.is_cordoned(&self.node_name) => Holder::CordonedServer,
+                            holder => holder,
+                        };
+                        election.observe(holder, Instant::now());
+                        if matches!(holder, Holder::OtherServer | Holder::CordonedServer) {
+                            own.release(attachment.take()).await;
+                        }
                     }
                 }
                 () = sleep_until(election.next_write()) => {
@@ -169,7 +218,7 @@ impl VirtualIp {
                     }
                     let sent = Instant::now();
                     if !election.holds(sent) {
-                        attachment = None;
+                        *attachment = None;
                     }
                     let written = timeout_at(election.write_deadline(sent), self.claim(leases, lease.clone())).await;
                     let succeeded = matches!(written, Ok(Ok(())));
@@ -184,13 +233,13 @@ impl VirtualIp {
                         }
                         _ => debug!("failed to write the Lease of the API's virtual IP"),
                     }
-                    if succeeded && election.holds(Instant::now()) && let Err(error) = self.attach(&mut attachment) {
+                    if succeeded && election.holds(Instant::now()) && let Err(error) = self.attach(attachment) {
                         return error;
                     }
                 }
             }
             if !election.holds(Instant::now()) {
-                attachment = None;
+                *attachment = None;
             }
         }
     }
@@ -217,7 +266,7 @@ impl VirtualIp {
         };
         link.add()?;
         if *renewals < ANNOUNCE_FIRST || renewals.is_multiple_of(ANNOUNCE_EVERY) {
-            link.announce()?;
+            link.announce(Rank::Fit)?;
         }
         *renewals += 1;
         Ok(())

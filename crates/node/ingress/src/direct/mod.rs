@@ -7,7 +7,7 @@
 //! [`proxy`](crate::proxy) handles it. Both paths share backend selection, connection pooling, metrics and responses.
 //!
 //! Retries are also the same: on another backend if the request reached none, and once if a backend closed the
-//! connection.
+//! connection or its node went silent.
 
 mod answer;
 mod body;
@@ -196,7 +196,12 @@ impl Session<'_> {
                     _ => BAD_RESPONSE,
                 };
             };
-            match self.send_to_backend(&server, plain, &request.0).await {
+            let attempt = tokio::select! {
+                biased;
+                attempt = self.send_to_backend(&server, plain, &request.0) => attempt,
+                () = server.silenced() => Err(AttemptError::Broken { is_kept: false }),
+            };
+            match attempt {
                 Ok(answered) => {
                     plain.record_response(StatusCode::from_u16(answered.answer.status).unwrap_or_default());
                     // Free the buffer, since the response may stream for a long time.

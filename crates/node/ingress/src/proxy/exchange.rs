@@ -2,7 +2,8 @@
 //!
 //! A request that did not reach an endpoint goes to another, regardless of its method. Without a retry policy, one that
 //! may have reached it is repeated once, and only if its method is idempotent and it has no body. A retry policy applies
-//! to every method, but not to a body that is large or of unknown length, which is streamed and not kept.
+//! to every method, but not to a body that is large or of unknown length, which is streamed and not kept. A request that can
+//! be repeated does not wait for an endpoint whose node has gone silent.
 
 use super::errors::{
     BAD_BODY, BAD_HOST, BAD_PATH, BAD_RESPONSE, ErrorResponse, NO_SERVER, TOO_LARGE, UNREACHABLE,
@@ -33,6 +34,16 @@ pub(super) struct Pinned {
     pub(super) server: Arc<Server>,
     /// Whether others are tried if it fails.
     pub(super) may_move: bool,
+}
+
+/// Who repeats a request that may have reached an endpoint.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Repeat {
+    Nobody,
+    /// The attempt, once.
+    Attempt,
+    /// The rule's retry policy.
+    Policy,
 }
 
 /// The way to one backend.
@@ -90,7 +101,7 @@ impl<'a> Exchange<'a> {
         );
         let again =
             is_idempotent && request.body().is_end_stream() && !request.headers().contains_key(UPGRADE);
-        self.attempt(request, again).await
+        self.attempt(request, if again { Repeat::Attempt } else { Repeat::Nobody }).await
     }
 
     async fn with_retries(
@@ -103,14 +114,14 @@ impl<'a> Exchange<'a> {
         }
         for _ in 0..retry.attempts.min(RETRIES_MAX) {
             let Some(copy) = try_clone(&request) else { break };
-            match self.attempt(copy, false).await {
+            match self.attempt(copy, Repeat::Policy).await {
                 Ok(answer) if !retry.codes.contains(&answer.0.status().as_u16()) => return Ok(answer),
                 _ => {}
             }
             self.timeouts.pause(retry.backoff).await?;
         }
         // The Gateway API's conformance tests expect 503 when the last connection is reset too.
-        self.attempt(request, false)
+        self.attempt(request, Repeat::Nobody)
             .await
             .map_err(|error| if error == BAD_RESPONSE { UNREACHABLE } else { error })
     }
@@ -123,12 +134,13 @@ impl<'a> Exchange<'a> {
         }
     }
 
-    /// Tries endpoints until the request reaches one, or two if it may be sent `again`.
+    /// Tries endpoints until the request reaches one, or two if the attempt may repeat it.
     async fn attempt(
         &self,
         mut request: Request<Upload>,
-        again: bool,
+        repeat: Repeat,
     ) -> Result<EndpointResponse, ErrorResponse> {
+        let again = repeat == Repeat::Attempt;
         let (end, progress) = (self.timeouts.attempt_end(), request.body().progress());
         let mut spare = if again { try_clone(&request) } else { None };
         let mut tried: Vec<SocketAddr> = Vec::new();
@@ -139,7 +151,13 @@ impl<'a> Exchange<'a> {
                 tried.push(server.address);
                 continue;
             };
-            let sent = self.timeouts.response(end, server.send(link, request), progress.as_deref()).await?;
+            let sent = tokio::select! {
+                biased;
+                sent = self.timeouts.response(end, server.send(link, request), progress.as_deref()) => sent?,
+                () = server.silenced(), if spare.is_some() || repeat == Repeat::Policy => {
+                    Err(Failure { request: None, is_kept: false })
+                }
+            };
             let Failure { request: unsent, is_kept } = match sent {
                 Ok(response) => return Ok((response, server)),
                 Err(failure) => failure,

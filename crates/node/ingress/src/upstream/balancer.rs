@@ -1,8 +1,8 @@
 //! The endpoints of one backend.
 //!
-//! Requests are distributed round-robin. An unreachable endpoint is skipped for a while, unless there is no other. A
-//! backend that is a DNS name is resolved by the requests that need it, so an unused one costs nothing. Every way to
-//! an endpoint passes the check of its [`reach`](super::reach).
+//! Requests are distributed round-robin. An unreachable endpoint is skipped for a while, and one on a silent node until
+//! that answers again, unless there is no other. A backend that is a DNS name is resolved by the requests that need it, so
+//! an unused one costs nothing. Every way to an endpoint passes the check of its [`reach`](super::reach).
 
 use super::cluster::{self, SharedCluster};
 use super::reach::SharedReach;
@@ -11,6 +11,7 @@ use super::stream::BackendStream;
 use super::tls::TlsClient;
 use arc_swap::ArcSwap;
 use isopod_connections::limits::{NamespaceShare, Shares};
+use isopod_connections::silent::{self, AddressSet};
 use isopod_ingress_core::endpoints::Endpoints;
 use isopod_ingress_core::{Backend, PortName};
 use isopod_traffic::{Active, HOLD_TIME_MAX, Meter};
@@ -139,9 +140,18 @@ impl Balancer {
                 Members { http2, servers, external: None, meter: meter.clone(), is_held }
             }
         });
+        self.avoid(&silent::current());
         if !is_held {
             self.released.notify_waiters();
         }
+    }
+
+    /// Marks the endpoints on silent nodes, unless all endpoints are.
+    pub(super) fn avoid(&self, silent: &AddressSet) {
+        let members = self.members.load();
+        let is_silent = |server: &Server| silent.contains(server.address.ip());
+        let has_others = members.servers.iter().any(|server| !is_silent(server));
+        members.servers.iter().for_each(|server| server.set_silent(has_others && is_silent(server)));
     }
 
     /// Counts a request, if an autoscaler scales on the Service. Call it before [`resolve`](Self::resolve).
@@ -201,6 +211,7 @@ impl Balancer {
                     }
                     _ => Arc::clone(old),
                 });
+                self.avoid(&silent::current());
                 ttl
             }
             Err(error) => {
@@ -225,14 +236,16 @@ impl Balancer {
         members.servers.is_empty() && members.external.is_none() && !members.is_held
     }
 
-    /// Whether an address is one of the endpoints.
+    /// Whether an address is one of the endpoints, and not silent.
     pub(crate) fn has(&self, address: SocketAddr) -> bool {
-        find(&self.members.load().servers, address).is_some_and(|server| self.is_allowed(server))
+        find(&self.members.load().servers, address)
+            .is_some_and(|server| !server.is_silent() && self.is_allowed(server))
     }
 
     /// The endpoint that an affinity cookie names.
     pub(crate) fn by_id(&self, id: u64) -> Option<Arc<Server>> {
-        self.members.load().servers.iter().find(|server| server.id == id && self.is_allowed(server)).cloned()
+        let is_usable = |server: &Server| !server.is_silent() && self.is_allowed(server);
+        self.members.load().servers.iter().find(|server| server.id == id && is_usable(server)).cloned()
     }
 
     /// The next endpoint that has not been tried.
@@ -242,12 +255,13 @@ impl Balancer {
         }
         let members = self.members.load();
         let servers = &members.servers;
-        let first = self.turn.fetch_add(1, Ordering::Relaxed) % servers.len().max(1);
+        // Skipping the turns of silent endpoints spreads their share over all others.
+        let mut turns = (0..servers.len()).map(|_| self.turn.fetch_add(1, Ordering::Relaxed) % servers.len());
+        let first = turns.find(|at| !servers[*at].is_silent()).unwrap_or(0);
         let (before, after) = servers.split_at(first.min(servers.len()));
-        let mut order = after
-            .iter()
-            .chain(before)
-            .filter(|server| !tried.contains(&server.address) && self.is_allowed(server));
+        let mut order = after.iter().chain(before).filter(|server| {
+            !tried.contains(&server.address) && !server.is_silent() && self.is_allowed(server)
+        });
         order.clone().find(|server| !server.is_ejected()).or_else(|| order.next()).cloned()
     }
 

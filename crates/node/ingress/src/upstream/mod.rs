@@ -14,6 +14,7 @@ pub(crate) use isopod_ingress_core::endpoints::ServiceEndpoints;
 use cluster::SharedCluster;
 use isopod_client::ObjectKey;
 use isopod_connections::limits::Shares;
+use isopod_connections::silent;
 use isopod_ingress_core::endpoints::{Endpoints, endpoints};
 use isopod_ingress_core::{Backend, BackendTls, Pages, PortName, Trust};
 use parking_lot::Mutex;
@@ -130,6 +131,17 @@ impl Upstreams {
             balancer
         };
         known.entry((namespace.to_owned(), host.to_owned(), port, https)).or_insert_with(new).clone()
+    }
+
+    /// Keeps all balancers away from the nodes that are silent. Never returns.
+    pub(crate) async fn avoid_silent_nodes(self: Arc<Self>) {
+        let mut changes = silent::changes();
+        loop {
+            let silent = changes.borrow_and_update().clone();
+            self.services.lock().values().flatten().for_each(|(_, balancer)| balancer.avoid(&silent));
+            self.auth_services.lock().values().for_each(|balancer| balancer.avoid(&silent));
+            let _ = changes.changed().await;
+        }
     }
 
     /// Closes connections that have been idle for too long.

@@ -17,11 +17,12 @@ use ring::digest::{SHA256, digest};
 use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::Poll;
 use std::time::Duration;
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 type Http2Sender = GuardedSender<http2::SendRequest<Upload>>;
@@ -125,6 +126,9 @@ pub(crate) struct Server {
     kept: Mutex<Vec<IdleConnection>>,
     http2: tokio::sync::Mutex<Option<Http2Sender>>,
     shunned_until_ms: AtomicU64,
+    /// Whether its node is [silent](isopod_connections::silent), and the backend has other endpoints.
+    is_silent: AtomicBool,
+    went_silent: Notify,
 }
 
 impl Server {
@@ -138,7 +142,36 @@ impl Server {
             kept,
             http2,
             shunned_until_ms,
+            is_silent: AtomicBool::new(false),
+            went_silent: Notify::new(),
         })
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.is_silent.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_silent(&self, is_silent: bool) {
+        if self.is_silent.swap(is_silent, Ordering::AcqRel) == is_silent {
+            return;
+        }
+        // After a reboot, the node would reset them.
+        self.kept.lock().clear();
+        if let Ok(mut shared) = self.http2.try_lock() {
+            *shared = None;
+        }
+        self.went_silent.notify_waiters();
+    }
+
+    /// Waits until the endpoint is silent, for a request that another endpoint may get instead.
+    pub(crate) async fn silenced(&self) {
+        loop {
+            let changed = self.went_silent.notified();
+            if self.is_silent() {
+                return;
+            }
+            changed.await;
+        }
     }
 
     pub(super) fn is_ejected(&self) -> bool {
@@ -166,9 +199,13 @@ impl Server {
             let handshake = Box::pin(tls.connect(socket, protocol.alpn()));
             timeout(limit.unwrap_or(HANDSHAKE_TIMEOUT), handshake).await?
         };
-        let error = match connect.await {
-            Ok(stream) => return Some(stream),
-            Err(error) => error,
+        let error = tokio::select! {
+            biased;
+            connected = connect => match connected {
+                Ok(stream) => return Some(stream),
+                Err(error) => error,
+            },
+            () = self.silenced() => return None,
         };
         // A rejected certificate does not go away by itself, and no status shows it.
         if error.kind() == io::ErrorKind::InvalidData && !self.is_ejected() {

@@ -4,14 +4,20 @@
 //! link deliver their packets to one node. The nodes [elect](election) it on the link itself and not with a Lease, so an
 //! address stays, and fails over, while the API is down, and agents need no right to write.
 //!
+//! A node that is cordoned, stops or has a stale [`view`] of the cluster hands its addresses to a node that is better off,
+//! which [relays](relay) the open connections back.
+//!
 //! Until a Service has such an address, this is one handler of an informer that runs anyway.
 
 mod announcer;
 mod election;
+pub(crate) mod relay;
+mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
 use isopod_api::kind::ApiObject;
@@ -19,12 +25,21 @@ use isopod_api::view::core::{Node, Service};
 use isopod_api::view::discovery::{AddressType, EndpointSlice};
 use isopod_client::index_keys::service_of;
 use isopod_client::{Change, EventRecorder, Informer, Informers, ObjectKey, Scope};
+use isopod_connections::handover::{self, Departure};
+use isopod_connections::virtual_ip::Rank;
+use isopod_netfilter::Protocol;
+use isopod_netfilter::conntrack::{self, Translated};
+use isopod_netfilter::netlink::Netlink;
 use isopod_rules::load_balancer::{is_excluded, is_local, pool_addresses};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use announcer::Announcer;
+use announcer::{Announcer, Candidacy, Part};
+use view::ClusterView;
 
+/// How often a node that is stopping looks for open connections.
+const DRAIN_POLL: Duration = Duration::from_millis(200);
 /// Indexes Services with addresses from the pool under the empty key, and EndpointSlices by their Service.
 const INDEX: &str = "load-balancer";
 
@@ -40,7 +55,7 @@ pub struct Config {
 /// Takes part in announcing addresses until `shutdown`. `informers` are kube-proxy's.
 pub fn run(config: Config, informers: Informers, shutdown: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        shutdown.run_until_cancelled(follow(config, informers, &shutdown)).await;
+        shutdown.run_until_cancelled(follow(config, informers)).await;
     })
 }
 
@@ -48,7 +63,7 @@ fn is_pooled(service: &Service) -> bool {
     !pool_addresses(service).is_empty()
 }
 
-async fn follow(config: Config, informers: Informers, shutdown: &CancellationToken) {
+async fn follow(config: Config, informers: Informers) {
     let (services, changed) = (informers.get::<Service>(), Arc::new(Notify::new()));
     wake_on(&services, &changed, is_pooled);
     changed.notified().await;
@@ -67,21 +82,108 @@ async fn follow(config: Config, informers: Informers, shutdown: &CancellationTok
 
     let events = EventRecorder::new(informers.client(), "isopod-load-balancer", &config.node_name);
     let events = events.of(isopod_metrics::Target::Proxy);
-    let mut running = BTreeMap::new();
-    loop {
-        let takes_traffic = own.store().find("", &config.node_name).is_some_and(|node| !is_excluded(&node));
-        let pooled = if takes_traffic { services.store().by_index(INDEX, "") } else { Vec::new() };
-        let slices_of = |service: &Service| slices.store().by_index(INDEX, ObjectKey::of(service).as_str());
-        let wanted = candidacies(&pooled, &config.node_name, slices_of);
-        running.retain(|address, _| wanted.contains_key(address));
-        for (address, service) in wanted {
-            let start = || {
-                let announcer = Announcer { address, config: config.clone(), events: events.clone() };
-                announcer.start(service.clone(), shutdown.clone())
-            };
-            running.entry(address).or_insert_with(start).send_replace(service.clone());
+    let (view, checks) = ClusterView::new(informers.client(), &config.node_name);
+    // A process that was killed may have left it.
+    let _ = isopod_netfilter::tables::remove(relay::TABLE).await;
+    let (relays, mut departure) = (Arc::default(), Departure::delay());
+    let (mut running, mut tasks) = (BTreeMap::<IpAddr, Running>::new(), JoinSet::new());
+    let compete = async {
+        loop {
+            let rank = own.store().find("", &config.node_name).map_or(Rank::Leaving, |node| rank_of(&node));
+            let pooled =
+                if rank == Rank::Leaving { Vec::new() } else { services.store().by_index(INDEX, "") };
+            let slices_of =
+                |service: &Service| slices.store().by_index(INDEX, ObjectKey::of(service).as_str());
+            let wanted = candidacies(&pooled, &config.node_name, slices_of);
+            running
+                .iter()
+                .filter(|(address, _)| !wanted.contains_key(address))
+                .for_each(|(_, one)| one.leave());
+            for (address, service) in wanted {
+                let offered = Candidacy { service, rank };
+                let start = || {
+                    let ((sender, candidacy), (part, receiver)) =
+                        (watch::channel(offered.clone()), watch::channel(Part::Standby));
+                    let (config, events, view, relays) =
+                        (config.clone(), events.clone(), view.clone(), Arc::clone(&relays));
+                    tasks.spawn(Announcer { address, config, events, view, relays, candidacy, part }.run());
+                    Running { candidacy: sender, part: receiver }
+                };
+                running.entry(address).or_insert_with(start).candidacy.send_replace(offered);
+            }
+            tokio::select! {
+                () = changed.notified() => {}
+                Some(Ok(address)) = tasks.join_next() => drop(running.remove(&address)),
+                () = departure.begun() => break,
+            }
         }
-        changed.notified().await;
+        hand_over(running).await;
+    };
+    tokio::select! {
+        () = checks => {}
+        () = compete => {}
+    }
+    drop(departure);
+    // They answer the new holders until the components stop.
+    while tasks.join_next().await.is_some() {}
+}
+
+/// The handle of an [`Announcer`].
+struct Running {
+    candidacy: watch::Sender<Candidacy>,
+    part: watch::Receiver<Part>,
+}
+
+impl Running {
+    fn leave(&self) {
+        self.candidacy.send_modify(|candidacy| candidacy.rank = Rank::Leaving);
+    }
+}
+
+/// What a node's own object says about it. One that reports that it is not Ready is shutting down, or has a fault.
+fn rank_of(node: &Node) -> Rank {
+    let mut conditions = node.status().conditions().iter();
+    let is_unready =
+        conditions.any(|condition| condition.type_() == "Ready" && condition.status() == "False");
+    match is_excluded(node) {
+        true => Rank::Leaving,
+        false if node.spec().unschedulable() || is_unready => Rank::Cordoned,
+        false => Rank::Fit,
+    }
+}
+
+/// Gives up all addresses, and lets the connections at those that have a new holder finish.
+async fn hand_over(running: BTreeMap<IpAddr, Running>) {
+    running.values().for_each(Running::leave);
+    let mut lingering = BTreeSet::new();
+    for (address, mut one) in running {
+        if one.part.wait_for(|part| *part != Part::Holder).await.is_ok_and(|part| *part == Part::Lingering) {
+            lingering.insert(address);
+        }
+    }
+    if !lingering.is_empty() {
+        let closed = tokio::time::timeout(handover::GRACE, until_closed(Arc::new(lingering)));
+        let _ = tokio::join!(closed, handover::finish_requests());
+    }
+}
+
+/// Waits until kube-proxy's rules forward no TCP connection from one of these addresses.
+async fn until_closed(addresses: Arc<BTreeSet<IpAddr>>) {
+    let mut netlink = Netlink::default();
+    loop {
+        let addresses = addresses.clone();
+        let open = move |one: Translated| {
+            (one.is_open && one.protocol == Protocol::Tcp && addresses.contains(&one.to.ip())).then_some(())
+        };
+        if netlink
+            .with(|channel| conntrack::list_translated(channel, open))
+            .await
+            .unwrap_or_default()
+            .is_empty()
+        {
+            return;
+        }
+        tokio::time::sleep(DRAIN_POLL).await;
     }
 }
 

@@ -67,6 +67,7 @@ pub fn run(
         let mut ready = false;
         let mut due = Instant::now() + RESYNC;
         let mut syncer = RouteSyncer::new(handle, config);
+        tokio::spawn(crate::silence::watch(syncer.targets.subscribe()));
         let mut guard_deletions = Monitor::open(Scope::Deletions(overlay::TABLE));
         loop {
             tokio::select! {

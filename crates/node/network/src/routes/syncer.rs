@@ -5,6 +5,7 @@ use crate::addresses::gateway;
 use crate::peer::{Peer, without_borrowed_keys};
 use crate::probe::Prober;
 use crate::reached::RoutedCidrs;
+use crate::silence::{Target, Targets};
 use crate::ways::{self, HostRoute, HostState, PeerRoutes};
 use crate::wireguard::{self, Key, Wireguard};
 use crate::{BRIDGE, Error, links, overlay};
@@ -16,6 +17,7 @@ use isopod_netfilter::netlink::Netlink;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// Backoff between checks whether WireGuard has completed a handshake with a node.
@@ -50,6 +52,8 @@ pub(super) struct RouteSyncer {
     is_forced: bool,
     routed: RoutedCidrs,
     pub(super) prober: Prober,
+    /// The nodes to watch for silence.
+    pub(super) targets: watch::Sender<Targets>,
     /// Nodes without a WireGuard handshake yet, the time of the next check, and its backoff.
     pub(super) unreached: BTreeSet<Key>,
     pub(super) next_handshake_check: Instant,
@@ -69,6 +73,7 @@ impl RouteSyncer {
             routed: overlay.as_ref().map(|overlay| overlay.routed.clone()).unwrap_or_default(),
             wireguard: overlay.map(|overlay| Wireguard::new(overlay.wireguard)),
             prober: Prober::new(),
+            targets: watch::Sender::default(),
             unreached: BTreeSet::new(),
             next_handshake_check: Instant::now(),
             backoff: Backoff::new(HANDSHAKE_POLL_MIN, HANDSHAKE_POLL_MAX),
@@ -102,7 +107,21 @@ impl RouteSyncer {
         open.is_ok_and(|open| self.unreached.iter().any(|key| open.contains(key)))
     }
 
-    /// The other nodes, without their implausible claims.
+    /// `peers` are the [`others`](Self::others) of `nodes`.
+    fn watch_for_silence(&self, nodes: &BTreeMap<String, Peer>, peers: &[Peer]) {
+        let (names, routed) =
+            (nodes.keys().filter(|name| **name != self.config.node_name), self.routed.get());
+        let targets = names.zip(peers).filter_map(|(name, peer)| {
+            let first = *peer.ranges.first()?;
+            // Behind NAT, other machines may have the same addresses.
+            let own = peer.addresses.iter().filter(|_| !peer.is_hidden()).copied().map(IpNet::from);
+            let ranges = peer.ranges.iter().copied().chain(own).collect();
+            Some((gateway(first), Target { name: name.clone(), ranges, is_routed: routed.contains(&first) }))
+        });
+        self.targets.send_replace(targets.collect());
+    }
+
+    /// The other nodes in the order of their names, without their implausible claims.
     fn others(&self, nodes: &BTreeMap<String, Peer>, own_ranges: &[IpNet]) -> Vec<Peer> {
         let (own, cluster) = (&self.config.node_name, &self.config.cluster_cidrs);
         let mut peers = Vec::new();
@@ -200,7 +219,9 @@ impl RouteSyncer {
         // Their routes stay if the VXLAN link could not be updated.
         let kept = if vxlan.is_none() { ways.tunnels.keys().copied().collect() } else { BTreeSet::new() };
         self.routed.set(wanted.keys().chain(&kept).copied().collect());
-        install(&handle, wanted, &kept).await?;
+        let installed = install(&handle, wanted, &kept).await;
+        self.watch_for_silence(nodes, &peers);
+        installed?;
         // Only now, so that no CIDR that leaves the tunnel is without a route in between.
         if ways.tunnels.is_empty() {
             self.guard = None;

@@ -13,6 +13,7 @@ pub use kernel::Kernel;
 use crate::backend::{Backend, Failure, PortProblem, SyncOutcome};
 use crate::tracked;
 use futures::future::{BoxFuture, OptionFuture};
+use isopod_connections::silent::AddressSet;
 use isopod_netfilter::NftablesError;
 use isopod_netfilter::monitor::OwnTables;
 use isopod_proxy_core::input::{Endpoint, Family, NodeView, Protocol, Service};
@@ -160,6 +161,14 @@ impl Backend for Nftables {
 
     fn sync(&mut self) -> BoxFuture<'_, Result<SyncOutcome, Failure>> {
         Box::pin(self.apply())
+    }
+
+    fn redirect_unanswered(&mut self, silent: AddressSet) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Err(error) = tracked::delete_unanswered(self.kernel.netlink(), silent).await {
+                tracing::warn!(%error, "failed to delete the conntrack entries of connection attempts to silent nodes");
+            }
+        })
     }
 
     fn note(&mut self, change: isopod_netfilter::monitor::Change) {

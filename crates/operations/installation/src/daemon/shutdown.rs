@@ -7,13 +7,21 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 /// Waits for SIGTERM, SIGINT or a [restart](restart::request). For a restart, the requests in flight finish first.
+/// For a stop, the virtual IPs move to other machines first, unless a second signal cuts that short.
 pub async fn stop_signal() -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     tokio::select! {
         _ = terminate.recv() => restart::terminate().await,
         _ = interrupt.recv() => restart::cancel(),
-        () = restart::requested() => {}
+        () = restart::requested() => return Ok(()),
+    }
+    if !isopod_connections::handover::is_restarting() {
+        tokio::select! {
+            () = isopod_connections::handover::depart() => {}
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
     }
     Ok(())
 }

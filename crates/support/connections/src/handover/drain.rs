@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 /// How long after the start of a drain requests may still run.
-const GRACE: Duration = Duration::from_secs(10);
+pub const GRACE: Duration = Duration::from_secs(10);
 /// The least time that a stage gives the requests that it took last.
 const STAGE_GRACE: Duration = Duration::from_secs(3);
 /// The time for DNS queries. A dead nameserver must not keep all other stages paused.
@@ -120,15 +120,20 @@ impl Stage {
     }
 }
 
-/// Whether a restart is waiting for connections to end.
+/// Whether a restart or a stop is waiting for connections to end.
 #[must_use]
 pub fn is_draining() -> bool {
     PROCESS.has_reached(DRAINING)
 }
 
-/// Waits until a restart is waiting for connections to end.
+/// Waits until a restart or a stop is waiting for connections to end.
 pub async fn draining() {
     PROCESS.reached(DRAINING).await;
+}
+
+/// Asks clients to close their connections, and waits for the work in flight. The listeners keep accepting.
+pub async fn finish_requests() {
+    PROCESS.finish_early(Instant::now()).await;
 }
 
 /// Pauses all listeners for good, and waits for the work in flight. The components must keep running meanwhile.

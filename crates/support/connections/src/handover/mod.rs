@@ -8,6 +8,8 @@
 //! 4. That program's components get them back by name, when they have the state to answer. The rest are
 //!    [closed](close_unclaimed).
 //!
+//! A process that stops has no successor on its machine, and hands its virtual IPs to other machines ([`Departure`]).
+//!
 //! The state is global, as the descriptor table is. Until [`enable`] is called, binding registers nothing.
 //!
 //! `SO_REUSEPORT` would need two processes at once, which the lock on the data directory rules out, and it resets the
@@ -16,6 +18,7 @@
 #![warn(missing_docs)]
 
 mod bind;
+mod departure;
 mod drain;
 mod export;
 mod registry;
@@ -23,7 +26,8 @@ mod supervisor;
 mod systemd;
 
 pub use bind::{open, tcp, tcp_named, udp};
-pub use drain::{DRAIN_TIME_MAX, InFlight, Stage, drain, draining, is_draining};
+pub use departure::{Departure, depart};
+pub use drain::{DRAIN_TIME_MAX, GRACE, InFlight, Stage, drain, draining, finish_requests, is_draining};
 pub use export::{Export, import};
 pub use registry::{
     Owner, Registration, claim, close_all_unclaimed, close_unclaimed, disable, enable, is_enabled,

@@ -13,7 +13,7 @@ use nix::sys::socket::{
     socket,
 };
 
-use crate::virtual_ip::packets::{self, Mac};
+use crate::virtual_ip::packets::{self, Mac, Rank};
 use crate::virtual_ip::{Error, failed};
 
 /// An address of this machine, with the name of its interface.
@@ -24,6 +24,8 @@ pub struct Link {
     /// The interface's name.
     pub name: String,
     pub(crate) address: IpAddr,
+    /// This machine's own address on the link.
+    pub(crate) own: IpAddr,
     pub(crate) hardware: LinkAddr,
     netlink: OwnedFd,
     packet: OwnedFd,
@@ -43,7 +45,7 @@ impl Link {
                 Some((entry.interface_name.split(':').next()?.to_owned(), net))
             })
             .collect();
-        let name = choose(&nets, address, node_ip)?.to_owned();
+        let (name, net) = choose(&nets, address, node_ip)?.clone();
         let hardware = all
             .iter()
             .filter(|entry| entry.interface_name == name)
@@ -58,7 +60,7 @@ impl Link {
         // Without a protocol, it receives nothing.
         let packet =
             open(AddressFamily::Packet, None).map_err(failed("open a packet socket, which requires root"))?;
-        Ok(Link { name, address, hardware, netlink, packet })
+        Ok(Link { name, address, own: net.addr(), hardware, netlink, packet })
     }
 
     /// Adds the address, or renews its lifetime.
@@ -76,8 +78,8 @@ impl Link {
     }
 
     /// Updates the neighbour caches of the link's other hosts. Fails if the interface is down.
-    pub fn announce(&self) -> Result<(), Error> {
-        self.send(&packets::announcement(self.mac(), self.address))
+    pub fn announce(&self, rank: Rank) -> Result<(), Error> {
+        self.send(&packets::announcement(self.mac(), self.address, rank))
     }
 
     /// The interface's hardware address.
@@ -118,7 +120,7 @@ fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
 
 /// The interface whose subnet contains `address`. A node IP without a subnet, as from DHCPv6, says nothing about which
 /// addresses are on its link, so its interface is accepted for any.
-fn choose(nets: &[InterfaceNet], address: IpAddr, node_ip: IpAddr) -> Result<&str, Error> {
+fn choose(nets: &[InterfaceNet], address: IpAddr, node_ip: IpAddr) -> Result<&InterfaceNet, Error> {
     let is_host = |net: &IpNet| net.prefix_len() == net.max_prefix_len();
     if address == node_ip || nets.iter().any(|(_, net)| net.addr() == address && !is_host(net)) {
         return Err(Error::OwnAddress);
@@ -128,8 +130,7 @@ fn choose(nets: &[InterfaceNet], address: IpAddr, node_ip: IpAddr) -> Result<&st
     let containing = usable().filter(|(_, net)| !is_host(net) && net.contains(&address));
     let containing = containing.max_by_key(|(_, net)| (net.prefix_len(), net.addr() == node_ip));
     let found = containing.or_else(|| usable().find(|(_, net)| is_host(net) && net.addr() == node_ip));
-    let (name, _) = found.ok_or(Error::NoSubnet)?;
-    Ok(name)
+    found.ok_or(Error::NoSubnet)
 }
 
 #[cfg(test)]
@@ -158,7 +159,7 @@ mod tests {
             ("127.0.0.9", "192.0.2.1", "no subnet"),
         ] {
             let chosen = choose(&nets, address.parse().unwrap(), node_ip.parse().unwrap());
-            let chosen = chosen.map_or_else(|error| error.to_string(), str::to_owned);
+            let chosen = chosen.map_or_else(|error| error.to_string(), |(name, _)| name.clone());
             assert!(chosen.contains(want), "{address}: {chosen}");
         }
     }

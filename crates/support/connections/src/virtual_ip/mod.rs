@@ -11,7 +11,7 @@ mod responder;
 use std::io;
 
 pub use link::Link;
-pub use packets::{Heard, Mac, Requester, checksum};
+pub use packets::{Heard, Mac, Rank, Requester, checksum};
 pub use responder::{Responder, holder};
 
 /// Why this machine cannot have an address.

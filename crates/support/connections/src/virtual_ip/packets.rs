@@ -1,4 +1,7 @@
 //! The bytes that add, remove and announce a virtual IP, and the ARP and NDP frames that concern it.
+//!
+//! Nodes tell each other a [`Rank`] or [`LINGERING`] in a byte that other machines ignore: the last of an ARP request's
+//! target hardware address, or of an NDP message's reserved field.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -19,6 +22,25 @@ const ADVERTISEMENT: u8 = 136;
 const OVERRIDE: u8 = 0x20;
 const SOLICITED: u8 = 0x40;
 
+/// Marks the request of [`Heard::Lingering`].
+const LINGERING: u8 = 0x10;
+/// The offsets of the mark in a frame.
+const ARP_MARK_AT: usize = 37;
+const NDP_MARK_AT: usize = 61;
+
+/// How well a machine can serve an address, best first. The numbers are sent to other nodes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Rank {
+    /// Nothing speaks against it. Other machines, and nodes of releases without ranks, have this rank.
+    Fit = 0,
+    /// It works, but is about to be maintained.
+    Cordoned = 1,
+    /// It does not learn of changes in the cluster.
+    Stale = 2,
+    /// It is giving the address up.
+    Leaving = 3,
+}
+
 /// An Ethernet address.
 pub type Mac = [u8; 6];
 
@@ -26,18 +48,22 @@ pub type Mac = [u8; 6];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Heard {
     /// It has the address.
-    Claim(Mac),
+    Claim(Mac, Rank),
     /// It asks whether anyone has the address, before it takes it.
     Probe(Mac),
     /// It wants to send to the address.
     Request(Requester),
+    /// It serves connections to the address, and asks the next holder to relay their packets to it.
+    Lingering(Requester),
 }
 
 /// A machine that waits for a reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Requester {
-    mac: Mac,
-    ip: IpAddr,
+    /// Its hardware address.
+    pub mac: Mac,
+    /// Its own address on the link.
+    pub ip: IpAddr,
 }
 
 /// An rtnetlink request that adds the address as a host address, or renews it. Its preferred lifetime is 0, which marks
@@ -79,21 +105,27 @@ fn attribute(kind: u16, value: &[u8]) -> Vec<u8> {
 
 /// The Ethernet frame that makes neighbours send to `mac` what is meant for `address`: RFC 5227, section 2.3, and
 /// RFC 4861, section 7.2.6.
-pub(crate) fn announcement(mac: Mac, address: IpAddr) -> Vec<u8> {
+pub(crate) fn announcement(mac: Mac, address: IpAddr, rank: Rank) -> Vec<u8> {
     match address {
-        IpAddr::V4(address) => arp(ARP_REQUEST, (mac, address), (BROADCAST, address)),
-        IpAddr::V6(address) => advertisement(OVERRIDE, (mac, address), multicast(ALL_NODES)),
+        IpAddr::V4(address) => arp_request(rank as u8, (mac, address), address),
+        IpAddr::V6(address) => advertisement([OVERRIDE, rank as u8], (mac, address), multicast(ALL_NODES)),
     }
 }
 
 /// The frame that asks whether a machine has `address`, and changes no neighbour cache.
 pub(crate) fn probe(mac: Mac, address: IpAddr) -> Vec<u8> {
     match address {
-        IpAddr::V4(address) => arp(ARP_REQUEST, (mac, Ipv4Addr::UNSPECIFIED), (BROADCAST, address)),
-        IpAddr::V6(address) => {
-            let message = [&[SOLICITATION, 0, 0, 0, 0, 0, 0, 0][..], &address.octets()].concat();
-            icmpv6(message, (mac, Ipv6Addr::UNSPECIFIED), multicast(solicited_node(address)))
-        }
+        IpAddr::V4(address) => arp_request(0, (mac, Ipv4Addr::UNSPECIFIED), address),
+        IpAddr::V6(address) => solicitation(0, (mac, Ipv6Addr::UNSPECIFIED), address),
+    }
+}
+
+/// The frame of [`Heard::Lingering`]. To other machines it is an ordinary request for `address`.
+pub(crate) fn lingering(from: Requester, address: IpAddr) -> Option<Vec<u8>> {
+    match (from.ip, address) {
+        (IpAddr::V4(ip), IpAddr::V4(address)) => Some(arp_request(LINGERING, (from.mac, ip), address)),
+        (IpAddr::V6(ip), IpAddr::V6(address)) => Some(solicitation(LINGERING, (from.mac, ip), address)),
+        _ => None,
     }
 }
 
@@ -102,9 +134,9 @@ pub(crate) fn reply(mac: Mac, address: IpAddr, to: Requester) -> Vec<u8> {
     match (address, to.ip) {
         (IpAddr::V4(address), IpAddr::V4(ip)) => arp(ARP_REPLY, (mac, address), (to.mac, ip)),
         (IpAddr::V6(address), IpAddr::V6(ip)) => {
-            advertisement(OVERRIDE | SOLICITED, (mac, address), (to.mac, ip))
+            advertisement([OVERRIDE | SOLICITED, 0], (mac, address), (to.mac, ip))
         }
-        _ => announcement(mac, address),
+        _ => announcement(mac, address, Rank::Fit),
     }
 }
 
@@ -129,10 +161,18 @@ pub(crate) fn parse(frame: &[u8], address: IpAddr) -> Option<Heard> {
         }
         _ => return None,
     };
+    // Other machines may have a hardware address in an ARP frame's field.
+    let mark = match address {
+        IpAddr::V4(_) if field(frame, ARP_MARK_AT - 5)? == [0; 5] => *frame.get(ARP_MARK_AT)?,
+        IpAddr::V4(_) => 0,
+        IpAddr::V6(_) => *frame.get(NDP_MARK_AT)?,
+    };
+    let rank = [Rank::Cordoned, Rank::Stale, Rank::Leaving].into_iter().find(|rank| *rank as u8 == mark);
     Some(match is_request {
         true if ip.is_unspecified() => Heard::Probe(mac),
+        true if mark == LINGERING => Heard::Lingering(Requester { mac, ip }),
         true => Heard::Request(Requester { mac, ip }),
-        false => Heard::Claim(mac),
+        false => Heard::Claim(mac, rank.unwrap_or(Rank::Fit)),
     })
 }
 
@@ -152,9 +192,20 @@ fn arp(operation: u8, from: (Mac, Ipv4Addr), to: (Mac, Ipv4Addr)) -> Vec<u8> {
     [&to.0[..], &from.0, &ARP_HEAD, &[operation], &from.0, &from.1.octets(), &target, &to.1.octets()].concat()
 }
 
-fn advertisement(flags: u8, from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr)) -> Vec<u8> {
+fn arp_request(mark: u8, from: (Mac, Ipv4Addr), address: Ipv4Addr) -> Vec<u8> {
+    let mut frame = arp(ARP_REQUEST, from, (BROADCAST, address));
+    frame[ARP_MARK_AT] = mark;
+    frame
+}
+
+fn solicitation(mark: u8, from: (Mac, Ipv6Addr), address: Ipv6Addr) -> Vec<u8> {
+    let message = [&[SOLICITATION, 0, 0, 0, 0, 0, 0, mark][..], &address.octets()].concat();
+    icmpv6(message, from, multicast(solicited_node(address)))
+}
+
+fn advertisement([flags, mark]: [u8; 2], from: (Mac, Ipv6Addr), to: (Mac, Ipv6Addr)) -> Vec<u8> {
     let message =
-        [&[ADVERTISEMENT, 0, 0, 0, flags, 0, 0, 0][..], &from.1.octets(), &[2, 1], &from.0].concat();
+        [&[ADVERTISEMENT, 0, 0, 0, flags, 0, 0, mark][..], &from.1.octets(), &[2, 1], &from.0].concat();
     icmpv6(message, from, to)
 }
 
@@ -181,7 +232,7 @@ mod tests {
 
     #[test]
     fn gratuitous_arp_targets_the_senders_own_address() {
-        let frame = announcement(MAC, [192, 0, 2, 9].into());
+        let frame = announcement(MAC, [192, 0, 2, 9].into(), Rank::Fit);
         assert_eq!((frame.len(), &frame[22..28]), (42, &MAC[..]));
         assert_eq!([&frame[28..32], &frame[38..]], [[192, 0, 2, 9]; 2]);
     }
@@ -192,8 +243,10 @@ mod tests {
             let [address, other] = [address, other].map(|text| text.parse::<IpAddr>().unwrap());
             let requester = Requester { mac: [2, 0, 0, 0, 0, 1], ip: other };
             for (frame, heard) in [
-                (announcement(MAC, address), Heard::Claim(MAC)),
-                (reply(MAC, address, requester), Heard::Claim(MAC)),
+                (announcement(MAC, address, Rank::Fit), Heard::Claim(MAC, Rank::Fit)),
+                (announcement(MAC, address, Rank::Stale), Heard::Claim(MAC, Rank::Stale)),
+                (reply(MAC, address, requester), Heard::Claim(MAC, Rank::Fit)),
+                (lingering(requester, address).unwrap(), Heard::Lingering(requester)),
                 (probe(MAC, address), Heard::Probe(MAC)),
             ] {
                 assert_eq!((parse(&frame, address), parse(&frame, other)), (Some(heard), None));
@@ -212,7 +265,7 @@ mod tests {
             !0xddf2,
             "RFC 1071, section 3"
         );
-        let frame = announcement(MAC, "2001:db8::9".parse().unwrap());
+        let frame = announcement(MAC, "2001:db8::9".parse().unwrap(), Rank::Stale);
         assert_eq!((frame.len(), &frame[80..]), (86, &MAC[..]));
         assert_eq!(checksum(&[&frame[22..], &[0, 32, 0, ICMPV6]].concat()), 0);
     }

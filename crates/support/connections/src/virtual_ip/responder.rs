@@ -30,7 +30,7 @@ pub async fn holder(address: IpAddr) -> Result<Option<Mac>, Error> {
         responder.probe()?;
         let deadline = Instant::now() + PROBE_WAIT;
         while let Ok(heard) = timeout_at(deadline, responder.next()).await {
-            if let Heard::Claim(mac) = heard? {
+            if let Heard::Claim(mac, _) = heard? {
                 return Ok(Some(mac));
             }
         }
@@ -83,7 +83,8 @@ impl Responder {
             let length = read.map_err(failed(format!("receive on {}", self.link.name)))?;
             match packets::parse(&frame[..length], self.link.address) {
                 // Some switches send a broadcast back to its sender.
-                Some(Heard::Claim(mac) | Heard::Probe(mac)) if mac == self.link.mac() => {}
+                Some(Heard::Claim(mac, _) | Heard::Probe(mac) | Heard::Lingering(Requester { mac, .. }))
+                    if mac == self.link.mac() => {}
                 Some(heard) => return Ok(heard),
                 None => {}
             }
@@ -93,6 +94,12 @@ impl Responder {
     /// Asks whether another machine has the address.
     pub fn probe(&self) -> Result<(), Error> {
         self.link.send(&packets::probe(self.link.mac(), self.link.address))
+    }
+
+    /// Asks the next holder to relay the packets of this machine's connections.
+    pub fn linger(&self) -> Result<(), Error> {
+        let own = Requester { mac: self.link.mac(), ip: self.link.own };
+        packets::lingering(own, self.link.address).map_or(Ok(()), |frame| self.link.send(&frame))
     }
 
     /// Tells a requester that the address is here.

@@ -1,0 +1,116 @@
+//! Lets an HA server whose store fails follow the cluster through another server, as an agent does.
+//!
+//! Its kubelet, kube-proxy, DNS and ingress thus stay current. Its controllers, its scheduler and its claim to the API's
+//! virtual IP keep using the local API server, and so pass to other servers.
+
+use crate::config::Config;
+use crate::control_plane::ControlPlane;
+use anyhow::Result;
+use futures::future::BoxFuture;
+use isopod_api::identity::GROUP_MASTERS;
+use isopod_api::view::discovery::EndpointSlice;
+use isopod_client::{Clock, Fallback, Servers, Store, SystemClock};
+use isopod_etcd::Engine;
+use isopod_kv::RangeRequest;
+use isopod_pki::{Identity, Pki};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+use tracing::{info, warn};
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// As for `/readyz`.
+const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
+/// For the check after another server has answered. It tells a failure from the election of a Raft leader.
+const RECHECK_TIME_MAX: Duration = Duration::from_millis(300);
+/// Checks in a row that the store must pass before it is used again.
+const RECOVERY_CHECKS: u32 = 10;
+/// The certificate is only in memory, and is issued for each failure.
+const CERTIFICATE_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
+
+struct Follower {
+    engine: Arc<Engine>,
+    pki: Arc<Pki>,
+    slices: Store<EndpointSlice>,
+    own_url: String,
+    fallback: Fallback,
+}
+
+/// Runs until `stop`.
+pub(crate) fn follow_others(
+    config: &Config,
+    engine: Arc<Engine>,
+    plane: &ControlPlane,
+    stop: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    let address = config.flags.advertise_address.unwrap_or(config.node_ip());
+    let follower = Follower {
+        engine,
+        pki: plane.pki.clone(),
+        slices: plane.informers.get().store(),
+        own_url: format!("https://{}", SocketAddr::new(address, config.flags.https_port)),
+        fallback: plane.clients.fallback.clone().unwrap_or_default(),
+    };
+    Box::pin(async move {
+        stop.run_until_cancelled(async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                if !follower.is_store_well(CHECK_TIME_MAX).await
+                    && let Err(error) = Box::pin(follower.follow(&stop)).await
+                {
+                    warn!(error = format!("{error:#}"), "failed to connect to the other servers");
+                }
+            }
+        })
+        .await;
+    })
+}
+
+impl Follower {
+    /// A linearizable read needs a leader, a quorum, and a member that applies the log.
+    async fn is_store_well(&self, time_max: Duration) -> bool {
+        matches!(timeout(time_max, self.engine.range(&RangeRequest::key("health"))).await, Ok(Ok(_)))
+    }
+
+    /// Sets the servers as this one last knew them.
+    fn update(&self, servers: &Servers) {
+        let urls =
+            self.slices.find("default", "kubernetes").map(|slice| isopod_membership::server_urls(&slice));
+        let others = urls.iter().flatten().filter(|url| **url != self.own_url);
+        servers.set_urls(others.filter_map(|url| url.parse().ok()).collect());
+    }
+
+    /// If another server is healthy, uses it until the store has recovered.
+    async fn follow(&self, stop: &CancellationToken) -> Result<()> {
+        let identity = Identity::client("isopod:server", Some(GROUP_MASTERS));
+        let leaf = self.pki.client_ca.issue(&identity, CERTIFICATE_LIFE, SystemClock.now())?;
+        let mut config = kube::Config::new(self.own_url.parse()?);
+        isopod_client::Component::Command.identify(&mut config);
+        let servers = Servers::new(config)?;
+        servers.set_authorities(self.pki.serving_ca.certificate_pem())?;
+        servers.set_certificate(&leaf.certificate_pem, &leaf.key_pem)?;
+        self.update(&servers);
+        if !servers.fail_over().await || self.is_store_well(RECHECK_TIME_MAX).await {
+            return Ok(());
+        }
+        warn!(server = %servers.current_url(), "this server's store fails, so its node uses another server");
+        self.fallback.set(Some(servers.clone()));
+        let recovered = async {
+            let mut passed = 0;
+            while passed < RECOVERY_CHECKS {
+                sleep(CHECK_INTERVAL).await;
+                self.update(&servers);
+                passed = if self.is_store_well(CHECK_TIME_MAX).await { passed + 1 } else { 0 };
+            }
+            info!("this server's store works again, so its node uses it");
+            self.fallback.set(None);
+        };
+        tokio::select! {
+            () = recovered => {}
+            () = servers.watch(stop.clone()) => {}
+        }
+        Ok(())
+    }
+}
