@@ -46,8 +46,15 @@ async fn start(config: &Config, shutdown: &CancellationToken) -> Result<ControlP
             plane.kubelet_client(&config.node_name),
             shutdown,
         );
-    } else if config.flags.ingress {
+        return Ok(plane);
+    }
+    if config.flags.ingress {
         agent::Ingress::of_server(config, &plane)?.run_without_node(&mut plane, shutdown);
+    }
+    // A witness gets its share of the requests, and so must reach webhooks and extension API servers.
+    if config.is_clustered() && nix::unistd::geteuid().is_root() {
+        let client = plane.client("system:kube-proxy");
+        agent::run_routes(client, "", &config.cluster_cidrs, None, &mut plane.parts, shutdown);
     }
     Ok(plane)
 }

@@ -78,3 +78,43 @@ fn for_remote(mut request: Request<Body>) -> Result<Request<Body>, BoxError> {
     }
     Ok(request)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use http_body_util::{BodyExt, StreamBody};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[tokio::test]
+    async fn switch_ends_local_watches_and_sends_the_identity_and_the_object_to_the_remote_server() {
+        let endless = tower::service_fn(|_: Request<Body>| async {
+            let frames = futures::stream::pending::<Result<http_body::Frame<Bytes>, BoxError>>();
+            Ok::<_, BoxError>(Response::new(StreamBody::new(frames)))
+        });
+        let fallback = Fallback::default();
+        let client = fallback.client(endless, UserInfo::authenticated("system:node:a", &["system:nodes"]));
+        let mut watch = client.send(Request::new(Body::empty())).await.unwrap().into_body();
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        fallback.set(Some(Servers::new(kube::Config::new(url.parse().unwrap())).unwrap()));
+        assert!(watch.frame().await.unwrap().is_err());
+        let serve = async {
+            let (mut stream, mut request) = (listener.accept().await.unwrap().0, Vec::new());
+            while !request.ends_with(b"}") {
+                request.push(stream.read_u8().await.unwrap());
+            }
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}").await.unwrap();
+            String::from_utf8(request).unwrap()
+        };
+        let (post, object) =
+            (Request::post("/a").body(Vec::new()).unwrap(), isopod_api::json!({"kind": "Lease"}));
+        let (request, reply) = tokio::join!(serve, crate::write::send(&client, post, Some(object)));
+        assert!(matches!(reply, Ok(crate::write::Reply::Text(text)) if text == "{}"));
+        for part in
+            ["impersonate-user: system:node:a", "impersonate-group: system:nodes", r#"{"kind":"Lease"}"#]
+        {
+            assert!(request.contains(part), "{part} is not in {request}");
+        }
+    }
+}

@@ -18,6 +18,8 @@ pub enum Table {
     Pulls,
     Streams,
     Sleep,
+    Failover,
+    FailoverRepair,
     Why,
     Requests,
     Metrics,

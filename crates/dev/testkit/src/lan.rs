@@ -1,6 +1,7 @@
 //! A virtual LAN: each host is a network namespace, connected by a bridge in its own namespace. It is isolated from the
 //! real host's network.
 
+use crate::bad_link::BadLink;
 use crate::command::run_ok;
 use anyhow::{Context, Result};
 use nix::sched::{CloneFlags, setns};
@@ -9,6 +10,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, TcpListener};
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
+use std::time::Duration;
 
 static COUNTER: AtomicU32 = AtomicU32::new(0);
 
@@ -87,9 +89,22 @@ impl Lan {
 
     /// Cuts a host of [`Lan::host`] off the bridge, or connects it again. Its link stays up, so it notices nothing.
     pub fn set_connected(&self, host: &Host, connected: bool) -> Result<()> {
-        let port = format!("p{}", host.namespace.rsplit('-').next().unwrap_or_default());
+        let port = host.port();
         let bridge: &[&str] = if connected { &["master", "br0"] } else { &["nomaster"] };
         ip(&[&["-n", &self.switch, "link", "set", &port][..], bridge].concat()).map(drop)
+    }
+
+    /// Connects a host of [`Lan::host`] through a link with this delay and loss in each direction, until
+    /// [`Lan::set_connected`]. It works for one host at a time.
+    pub fn degrade(&self, host: &Host, delay: Duration, loss_percent: u64) -> Result<BadLink> {
+        let switch = Host { namespace: self.switch.clone(), ..host.clone() };
+        let link = switch.enter(|| BadLink::new(["near", "far"], delay, loss_percent))?;
+        // It stays from an earlier call.
+        let _ = ip(&["-n", &self.switch, "link", "add", "br1", "up", "type", "bridge"]);
+        for (port, bridge) in [("near", "br0"), ("far", "br1"), (&host.port(), "br1")] {
+            ip(&["-n", &self.switch, "link", "set", port, "up", "master", bridge])?;
+        }
+        Ok(link)
     }
 
     fn number(&mut self) -> (u8, String) {
@@ -137,6 +152,11 @@ impl Drop for Lan {
 }
 
 impl Host {
+    /// The other end of its link.
+    fn port(&self) -> String {
+        format!("p{}", self.namespace.rsplit('-').next().unwrap_or_default())
+    }
+
     /// A command that runs in this host's network.
     pub fn command(&self, program: &str) -> Command {
         // Unlike `ip netns exec`, nsenter leaves the mounts alone, cgroups among them.

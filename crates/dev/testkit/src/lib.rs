@@ -4,6 +4,7 @@
 //! Everything is cleaned up on `Drop`, even when a test fails. A missing prerequisite is an error that names it; no
 //! test is skipped.
 
+mod bad_link;
 mod browser;
 pub mod bucket;
 mod cluster;
@@ -37,6 +38,7 @@ pub mod upstream_node;
 mod wait;
 mod yaml_variants;
 
+pub use bad_link::BadLink;
 pub use browser::Browser;
 pub use cluster::{Agent, Cluster, ClusterOptions};
 pub use command::{Finished, run, run_ok};

@@ -29,14 +29,18 @@ pub(crate) struct TestCluster {
     /// The binary of the next upgrade.
     next_binary: PathBuf,
     address_changes: u32,
-    lan: Lan,
+    pub(crate) lan: Lan,
     root: Mount,
     _directory: TempDir,
 }
 
 impl TestCluster {
-    /// Returns once all nodes have registered.
-    pub(crate) fn start(binary: &Path, logs: &Path) -> Result<Self> {
+    /// Returns once all nodes have registered. `flags` has those of a node, given the client's address.
+    pub(crate) fn start(
+        binary: &Path,
+        logs: &Path,
+        flags: fn(usize, Ipv4Addr) -> Vec<String>,
+    ) -> Result<Self> {
         let inherited_mounts = mount_points()?;
         let directory = tempfile::Builder::new().prefix("isopod-test-").tempdir()?;
         let root = Mount::tmpfs(directory.path().to_owned())?;
@@ -48,7 +52,9 @@ impl TestCluster {
             run_ok(node.isopod("image").arg("import").arg(&image))?;
             nodes.push(node);
         }
-        let api = Api::new(&lan.host()?, &nodes[..SERVERS])?;
+        let client = lan.host()?;
+        nodes.iter_mut().enumerate().for_each(|(number, node)| node.flags = flags(number, client.address));
+        let api = Api::new(&client, &nodes[..SERVERS])?;
         let next_binary = root.path().join("isopod-next");
         fs::copy(binary, &next_binary)?;
         let mut cluster = Self {

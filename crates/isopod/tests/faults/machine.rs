@@ -45,7 +45,7 @@ const LIMITED: &str =
 
 impl MachineFault {
     /// Scripts that run on the node's host, in its data directory, with the PID of its process in `PID`.
-    fn scripts(self) -> [String; 2] {
+    pub(crate) fn scripts(self) -> [String; 2] {
         match self {
             Self::StallDisk => ["fsfreeze --freeze ..".into(), "fsfreeze --unfreeze ..".into()],
             // ext4 refuses writes to an immutable file even through a descriptor that is open.
@@ -84,7 +84,7 @@ impl MachineFault {
     }
 }
 
-fn shell(node: &TestNode, script: &str) -> Result<()> {
+pub(crate) fn shell(node: &TestNode, script: &str) -> Result<()> {
     // `ip netns exec` mounts a /sys without cgroups.
     let mut command = std::process::Command::new("nsenter");
     command.arg(format!("--net=/run/netns/{}", node.host.namespace)).args(["sh", "-ec", script]);

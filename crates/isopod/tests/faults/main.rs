@@ -7,6 +7,8 @@
 //!
 //! `cargo test --workspace --test faults -- [--seed N] [--kinds A,B] [--partition 1/6] [--skip N] [--steps N | --duration 1h]`.
 //! A seed repeats the faults, but not the timing of the processes.
+//!
+//! With `--site`, another cluster goes through the failures of one machine while a [`site`]'s visitors keep coming.
 
 #![allow(clippy::disallowed_methods, reason = "paces real processes, outside any runtime")]
 
@@ -21,6 +23,7 @@ mod readiness;
 #[path = "../reissue/mod.rs"]
 mod reissue;
 mod sabotage;
+mod site;
 mod traffic;
 mod usage;
 mod volume_operations;
@@ -67,6 +70,8 @@ struct Options {
     /// Inject faults for this long instead, such as 1h
     #[arg(long, value_parser = duration::parse, conflicts_with = "steps")]
     duration: Option<Duration>,
+    #[command(flatten)]
+    site: site::Options,
 }
 
 fn partition(text: &str) -> Result<(usize, usize)> {
@@ -252,8 +257,13 @@ fn main() -> Result<()> {
     }
     let logs = tempfile::Builder::new().prefix("isopod-faults-").tempdir()?;
     let binary = isopod_testkit::product(env!("CARGO_BIN_EXE_isopod"));
-    let result = TestCluster::start(binary, logs.path()).and_then(|mut cluster| {
-        run(&mut cluster, &options).inspect_err(|_| workload::save_objects(&cluster, logs.path()))
+    let flags = if options.site.is_selected { site::flags } else { |_, _| Vec::new() };
+    let result = TestCluster::start(binary, logs.path(), flags).and_then(|mut cluster| {
+        let result = match options.site.is_selected {
+            true => site::run(&mut cluster, &options.site, options.partition),
+            false => run(&mut cluster, &options),
+        };
+        result.inspect_err(|_| workload::save_objects(&cluster, logs.path()))
     });
     result.with_context(|| format!("seed {} failed; the logs are in {}", options.seed, logs.keep().display()))
 }

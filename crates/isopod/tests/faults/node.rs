@@ -70,9 +70,11 @@ pub(crate) struct TestNode {
     pub(crate) name: String,
     pub(crate) host: Host,
     pub(crate) is_server: bool,
+    /// For every start.
+    pub(crate) flags: Vec<String>,
     directory: PathBuf,
     disk: Mount,
-    log: PathBuf,
+    pub(crate) log: PathBuf,
     process: Option<Process>,
 }
 
@@ -86,7 +88,16 @@ impl TestNode {
         fs::copy(binary, directory.join("isopod")).context("copy the binary")?;
         fs::write(directory.join("kubelet.yaml"), KUBELET_CONFIG.replace("NODE", &name))?;
         let log = logs.join(format!("{name}.log"));
-        Ok(Self { name, host, is_server: number < SERVERS, directory, disk, log, process: None })
+        Ok(Self {
+            name,
+            host,
+            is_server: number < SERVERS,
+            flags: Vec::new(),
+            directory,
+            disk,
+            log,
+            process: None,
+        })
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
@@ -127,7 +138,7 @@ impl TestNode {
     pub(crate) fn launch(&mut self, flags: &[&str]) -> Result<()> {
         let log = self.open_log()?;
         let mut command = self.isopod(if self.is_server { "server" } else { "agent" });
-        command.args(["--node-name", &self.name]).args(flags);
+        command.args(["--node-name", &self.name]).args(flags).args(&self.flags);
         command.args(self.is_server.then(|| format!("--api-vip={VIRTUAL_IP}")));
         command.arg("--kubelet-config").arg(self.directory.join("kubelet.yaml"));
         command.stdout(log.try_clone()?).stderr(log);
@@ -171,6 +182,12 @@ impl TestNode {
             let _ = child.wait();
         }
         let _ = self.collect_log();
+    }
+
+    /// Sends SIGTERM, and waits until the process has exited. Its containers keep running.
+    pub(crate) fn stop(&mut self) -> Result<()> {
+        self.signal(Signal::SIGTERM)?;
+        eventually("the process ends", TIMEOUT, || self.check_process().is_err())
     }
 
     /// Stops the process and its containers.

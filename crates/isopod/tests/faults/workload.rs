@@ -18,11 +18,11 @@ const ORDINALS: usize = 3;
 const REPLICAS: [(&str, usize); 5] =
     [("web", 4), ("ledger", ORDINALS), ("journal", NODES), ("client", NODES), ("canary", NODES)];
 
-fn apply(cluster: &TestCluster, manifest: &str) -> Result<()> {
+pub(crate) fn apply(cluster: &TestCluster, server: usize, manifest: &str) -> Result<()> {
     let text = manifest.replace("IMAGE", IMAGE).replace("SHARED", &cluster.shared().to_string_lossy());
     for document in text.split("---\n# ").skip(1) {
         let (path, body) = document.split_once('\n').context("a document without a path")?;
-        cluster.api.apply(0, path, body)?;
+        cluster.api.apply(server, path, body)?;
     }
     Ok(())
 }
@@ -30,7 +30,7 @@ fn apply(cluster: &TestCluster, manifest: &str) -> Result<()> {
 pub(crate) fn create(cluster: &TestCluster) -> Result<()> {
     // So that the pods are spread over all of them.
     until("the nodes are ready", TIMEOUT, || nodes_are_ready(cluster))?;
-    until("the workload is created", TIMEOUT, || apply(cluster, include_str!("workload.yaml")))
+    until("the workload is created", TIMEOUT, || apply(cluster, 0, include_str!("workload.yaml")))
 }
 
 fn canary(step: usize) -> String {
@@ -39,7 +39,7 @@ fn canary(step: usize) -> String {
 
 /// Creates a Service for this step, and replaces the pod on each node that calls it.
 pub(crate) fn start_canaries(cluster: &TestCluster, step: usize) -> Result<()> {
-    apply(cluster, &include_str!("canary.yaml").replace("CANARY", &canary(step)))
+    apply(cluster, 0, &include_str!("canary.yaml").replace("CANARY", &canary(step)))
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {
@@ -60,7 +60,7 @@ pub(crate) fn conditions(object: &Value) -> Vec<&str> {
     all.filter(|condition| condition["status"] == "True").map(|condition| text(&condition["type"])).collect()
 }
 
-fn nodes_are_ready(cluster: &TestCluster) -> Result<()> {
+pub(crate) fn nodes_are_ready(cluster: &TestCluster) -> Result<()> {
     let objects = cluster.api.list(0, "/api/v1/nodes")?;
     ensure!(objects.len() == NODES, "there are {} nodes", objects.len());
     for node in &cluster.nodes {

@@ -39,6 +39,7 @@ fn a_pod_lives_and_ends_under_systemd_on_cgroup_v2() -> Result<()> {
         "restart",
         &[&["hello without isopod", "new server", "same container", "hello"], &limits[..]].concat(),
     )?;
+    is("watchdog", &["Watchdog timeout (limit 20s)", "same container"])?;
     is("liveness", &["started", "terminated", "hello"])?;
     is("deletion", &["terminated", "refused"])?;
     is("end", &[])

@@ -90,6 +90,7 @@ async fn start(
 ) -> std::io::Result<StandaloneProxy> {
     let stop = proxy.stop.clone();
     proxy.serve(routing);
+    tokio::spawn(stop.clone().run_until_cancelled_owned(proxy.upstreams.clone().avoid_silent_nodes()));
     // A standalone proxy does not restart in place.
     let (at, _) = listener::Listener::new(
         &proxy,

@@ -104,7 +104,7 @@ impl Upstreams {
 
     /// A balancer with fixed endpoints.
     pub(crate) fn fixed(&self, backend: &Backend, addresses: &[SocketAddr]) -> Arc<Balancer> {
-        let balancer = self.balancer(backend);
+        let balancer = self.add(&mut self.services.lock(), None, backend);
         balancer.set(Endpoints {
             addresses: addresses.to_vec(),
             http2: backend.http2,

@@ -26,7 +26,7 @@ const HANDSHAKE_POLL_MAX: Duration = Duration::from_secs(5);
 
 /// Configuration of the routes to other nodes.
 pub struct Config {
-    /// The node.
+    /// The node. Empty on a server without one, which needs routes only for its API server.
     pub node_name: String,
     /// The cluster's pod CIDRs; nothing outside them is routed to another node. Empty if unknown.
     pub cluster_cidrs: Vec<IpNet>,
@@ -149,6 +149,10 @@ impl RouteSyncer {
         let own = self.config.node_name.clone();
         // The overlay ends on this node only if it runs the built-in pod network.
         let is_built_in = links::find(&handle, BRIDGE).await?.is_some();
+        if is_built_in && own.is_empty() {
+            // An agent on the same machine keeps the routes.
+            return Ok(());
+        }
         let has_gateway = |node: &&Peer| node.ranges.iter().any(|range| here.contains(&gateway(*range)));
         let own_node = nodes.get(&own).filter(|node| is_built_in && has_gateway(node));
         if own_node.is_none() && self.wireguard.is_some() {

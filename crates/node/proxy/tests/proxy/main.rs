@@ -195,6 +195,32 @@ async fn follows_the_api(node: Node, mode: &str) {
     }
 }
 
+/// No other test has an endpoint on this address, since the silent addresses are the whole process's.
+#[test]
+fn endpoint_on_a_silent_node_gets_no_new_connections_unless_it_is_the_last() {
+    use isopod_connections::silent::{self, AddressSet};
+    const FAR: &str = "10.42.91.2";
+    for mode in [Mode::Nftables, Mode::Userspace] {
+        on_a_node(async |node| {
+            run(&format!("ip address add {FAR}/32 dev lo"));
+            Netns::current().serve_tcp(format!("{FAR}:8080").parse().unwrap(), "far");
+            let _proxy = node.start(Some(mode));
+            put_service(&node.api, "Cluster");
+            put_slice(&node.api, &["10.42.0.2", FAR]);
+            let is_at = |server| ask_tcp("10.43.0.80:80").server() == Some(server);
+            becomes("the far endpoint", || is_at("far")).await;
+            silent::set(AddressSet::new(["10.42.91.0/24".parse().unwrap()]));
+            becomes("only the near endpoint", || (0..40).all(|_| is_at("one"))).await;
+            put_slice(&node.api, &[FAR]);
+            becomes("the last endpoint", || is_at("far")).await;
+            put_slice(&node.api, &["10.42.0.2", FAR]);
+            becomes("only the near endpoint again", || (0..40).all(|_| is_at("one"))).await;
+            silent::set(AddressSet::default());
+            becomes("the far endpoint again", || is_at("far")).await;
+        });
+    }
+}
+
 /// A mode's kernel state exists while it is in use, and is removed when another mode replaces it.
 #[test]
 fn restart_in_another_mode_removes_the_previous_modes_kernel_state() {

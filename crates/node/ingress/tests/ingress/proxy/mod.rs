@@ -6,6 +6,7 @@ mod compat;
 mod direct;
 mod filters;
 mod headers;
+mod silent;
 mod site;
 mod sloppy;
 mod uploads;
