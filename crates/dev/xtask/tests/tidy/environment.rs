@@ -21,6 +21,7 @@ const ALLOWED_FILES: [&str; 15] = [
     "crates/operations/installation/src/daemon/container/mod.rs",
     "crates/operations/installation/src/daemon/handover.rs",
     "crates/operations/installation/src/daemon/notify.rs",
+    "crates/operations/installation/src/daemon/watchdog.rs",
     "crates/operations/installation/src/access.rs",
     "crates/operations/lifecycle/src/node_ip/select.rs",
     "crates/operations/lifecycle/src/upgrade/trial.rs",

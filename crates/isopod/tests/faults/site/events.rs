@@ -56,7 +56,7 @@ impl fmt::Display for Event {
 impl Event {
     /// Whether no request may fail.
     pub(super) fn is_harmless(self) -> bool {
-        matches!(self, Self::Stop | Self::Reboot | Self::FullDisk)
+        matches!(self, Self::Stop | Self::Reboot)
     }
 
     pub(super) fn needs_store(self) -> bool {

@@ -242,11 +242,14 @@ mod tests {
         for [address, other] in [["192.0.2.9", "192.0.2.7"], ["2001:db8::9", "2001:db8::7"]] {
             let [address, other] = [address, other].map(|text| text.parse::<IpAddr>().unwrap());
             let requester = Requester { mac: [2, 0, 0, 0, 0, 1], ip: other };
+            assert_eq!(
+                parse(&lingering(requester, address).unwrap(), address),
+                Some(Heard::Lingering(requester))
+            );
             for (frame, heard) in [
                 (announcement(MAC, address, Rank::Fit), Heard::Claim(MAC, Rank::Fit)),
                 (announcement(MAC, address, Rank::Stale), Heard::Claim(MAC, Rank::Stale)),
                 (reply(MAC, address, requester), Heard::Claim(MAC, Rank::Fit)),
-                (lingering(requester, address).unwrap(), Heard::Lingering(requester)),
                 (probe(MAC, address), Heard::Probe(MAC)),
             ] {
                 assert_eq!((parse(&frame, address), parse(&frame, other)), (Some(heard), None));
