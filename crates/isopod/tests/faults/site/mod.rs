@@ -136,10 +136,10 @@ impl Site<'_> {
         let manifest = include_str!("web.yaml").replace("VERSION", &version).replace("AVOIDED", avoided);
         until("the site is applied", TIMEOUT, || workload::apply(self.cluster, server, &manifest))?;
         until("the web pods are replaced", TIMEOUT, || {
-            let others = self
-                .cluster
-                .api
-                .list(server, &format!("{WEB_PODS}&fieldSelector=spec.nodeName!%3D{avoided}"))?;
+            let others = self.cluster.api.list(
+                server,
+                &format!("{WEB_PODS}&fieldSelector=status.phase!%3DFailed,spec.nodeName!%3D{avoided}"),
+            )?;
             let ready = self.web_nodes(server)?;
             ensure!(
                 ready.len() == NODES && others.len() == NODES,
