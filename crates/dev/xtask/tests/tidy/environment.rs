@@ -9,7 +9,7 @@ const ALLOWED_DIRECTORIES: [&str; 4] =
     ["crates/isopod/", "crates/dev/testkit/", "crates/dev/xtask/", "crates/node/runtime/src/shim/"];
 
 /// Where commands read the variables of their user, of the service manager, or of the process that restarted into them.
-const ALLOWED_FILES: [&str; 15] = [
+const ALLOWED_FILES: [&str; 16] = [
     "crates/local/local-commands/src/clusters_dir.rs",
     "crates/local/local-commands/src/demo.rs",
     "crates/local/rootless/src/cgroup.rs",
