@@ -184,9 +184,10 @@ pub(crate) async fn serve(server: &ApiServer, ctx: &Ctx, segments: &[&str]) -> R
     if shows_space && segments[1..] == [SPACE] {
         return match space_alarm().await {
             None => respond::text(200, "ok"),
-            Some(alarm) => {
-                respond::text(500, format!("internal server error: {alarm}: {}\n", store_space::REMEDY))
-            }
+            Some(alarm) => respond::text(
+                500,
+                format!("internal server error: {alarm}: {}\n", store_space::remedy(&alarm)),
+            ),
         };
     }
     if segments.len() > 1 {

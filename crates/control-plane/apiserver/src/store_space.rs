@@ -13,8 +13,17 @@ const CODE: u16 = 507;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The way out, for the built-in store and for an external etcd.
-pub(crate) const REMEDY: &str = "delete objects that are not needed, free disk space or raise --quota-backend-bytes; \
+const REMEDY: &str = "delete objects that are not needed, free disk space or raise --quota-backend-bytes; \
     writes then resume (an external etcd also needs `etcdctl defrag` and `etcdctl alarm disarm`)";
+
+/// The way out of an [`alarm`]. A member whose log has no space cannot delete objects.
+pub(crate) fn remedy(alarm: &str) -> &'static str {
+    if alarm.ends_with(LOG_FULL) && !alarm.contains("NOSPACE") {
+        "free disk space on this server"
+    } else {
+        REMEDY
+    }
+}
 
 /// The error for a write that the store has no space for. It begins with etcd's text, which clients match.
 pub(crate) fn insufficient_storage() -> Status {

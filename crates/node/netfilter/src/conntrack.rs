@@ -75,15 +75,26 @@ fn translated(data: &[u8]) -> Option<Translated> {
     let (to, answered_by) = (end(tuple, false)?, end(reply, true)?);
     let number = dig(tuple, &[CTA_TUPLE_PROTO, CTA_PROTO_NUM]).filter(|_| to != answered_by)?;
     let protocol = Protocol::ALL.into_iter().find(|protocol| number == [protocol.number()])?;
-    let state =
-        dig(data, &[CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE]).and_then(<[u8]>::first);
     let id = u32::from_be_bytes(*find(data, CTA_ID)?.first_chunk()?);
-    Some(Translated {
-        id,
-        protocol,
-        to,
-        answered_by,
-        is_open: state.is_none_or(|state| TCP_OPEN.contains(state)),
+    Some(Translated { id, protocol, to, answered_by, is_open: is_tcp_open(data).unwrap_or(true) })
+}
+
+/// `None` for another protocol.
+fn is_tcp_open(data: &[u8]) -> Option<bool> {
+    let state = dig(data, &[CTA_PROTOINFO, CTA_PROTOINFO_TCP, CTA_PROTOINFO_TCP_STATE])?.first()?;
+    Some(TCP_OPEN.contains(state))
+}
+
+/// For each TCP connection that `selects` by its client and its endpoint, whether the connection is open.
+pub fn list_tcp(
+    channel: &mut Channel,
+    selects: impl Fn(IpAddr, IpAddr) -> bool,
+) -> Result<Vec<bool>, NetlinkError> {
+    channel.list(&request(CT_GET, DUMP, 0, &[]), |message| {
+        let source = |tuple| Some(end(find(message.attributes(), tuple)?, true)?.ip());
+        is_tcp_open(message.attributes())
+            .zip(source(CTA_TUPLE_ORIG).zip(source(CTA_TUPLE_REPLY)))
+            .and_then(|(is_open, (client, endpoint))| selects(client, endpoint).then_some(is_open))
     })
 }
 

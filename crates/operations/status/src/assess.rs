@@ -18,6 +18,19 @@ const DISK_AVAILABLE_PERCENT_MIN: u64 = 5;
 /// A disk with less free space than this is full for logs.
 const LOG_BYTES_MIN: u64 = 64 << 10;
 
+pub(super) fn no_quorum(report: &Report) -> String {
+    if let Some(problem) = disk_faults(report) {
+        return format!("the store has no quorum, and {problem}");
+    }
+    let voters = report.members.iter().filter(|member| !member.learner).count();
+    format!(
+        "the store has no quorum, which takes {} of its {voters} voting members: if `isopod status` shows quorum on \
+         another server, only this one is cut off, so repair its network; otherwise start the other servers, and \
+         only if they are lost for good, see \"Recover from quorum loss\" in docs/recover-quorum.md",
+        voters / 2 + 1
+    )
+}
+
 /// Sets `problems`, `warnings` and `healthy`.
 pub(super) fn assess(report: &mut Report, now: Timestamp) {
     let (mut problems, mut warnings) = (Vec::new(), Vec::new());
@@ -120,16 +133,7 @@ pub(super) fn unavailability(report: &Report) -> Option<String> {
         return Some(exhausted.problem(role));
     }
     if report.quorum == Some(false) {
-        if let Some(problem) = disk_faults(report) {
-            return Some(format!("the store has no quorum, and {problem}"));
-        }
-        let voters = report.members.iter().filter(|member| !member.learner).count();
-        return Some(format!(
-            "the store has no quorum, which takes {} of its {voters} voting members: if `isopod status` shows quorum on \
-             another server, only this one is cut off, so repair its network; otherwise start the other servers, and \
-             only if they are lost for good, see \"Recover from quorum loss\" in docs/recover-quorum.md",
-            voters / 2 + 1
-        ));
+        return Some(no_quorum(report));
     }
     let error = report.api.error.as_ref()?;
     if let Some(problem) = disk_faults(report).filter(|_| report.api.version.is_some()) {
@@ -227,7 +231,7 @@ fn cluster(report: &Report, problems: &mut Vec<String>) {
         let nodes = report.nodes.iter().filter(|node| node.pressure.iter().any(|has| has == condition));
         problems.extend(
             names(nodes.map(|node| node.name.as_str()).collect())
-                .map(|names| format!("nodes have {condition} and evict pods ({names}): {remedy} on them")),
+                .map(|names| format!("nodes have {condition} and evict pods ({names}): {remedy} on them, and the condition ends up to five minutes later")),
         );
     }
     if let Some(error) = &report.network.error {

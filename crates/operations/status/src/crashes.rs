@@ -29,6 +29,7 @@ pub(super) fn assess(
     let what = if signal == KILLED {
         format!(
             "was killed by {signal} (noticed {ago} ago, commit {commit}): unless you sent that signal, \
+             or the disk rejected writes when it stopped, \
              look for the OOM killer in `dmesg`"
         )
     } else {

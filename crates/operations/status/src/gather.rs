@@ -196,12 +196,12 @@ fn member_status(member: MemberState) -> MemberStatus {
     }
 }
 
-/// The nodes and the members as a server sees them. Each is `None` if it could not be read, and the members also without
-/// a quorum.
+/// The nodes and the members as a server sees them. Each is `None` if it could not be read. The members come with
+/// whether they have a quorum.
 pub(crate) async fn machines(
     data_dir: &Path,
     patience: Duration,
-) -> (Option<Vec<NodeStatus>>, Option<Vec<MemberStatus>>) {
+) -> (Option<Vec<NodeStatus>>, Option<(Vec<MemberStatus>, bool)>) {
     let deadline = Instant::now() + patience;
     let nodes = async {
         let client = within(deadline, admin::admin_client(data_dir)).await.ok()?;
@@ -209,9 +209,9 @@ pub(crate) async fn machines(
     };
     let members = async {
         isopod_membership::settings_path(data_dir).exists().then_some(())?;
-        let members =
-            within(deadline, members::list(data_dir)).await.ok().filter(|all| members::has_quorum(all))?;
-        Some(members.into_iter().map(member_status).collect())
+        let members = within(deadline, members::list(data_dir)).await.ok()?;
+        let has_quorum = members::has_quorum(&members);
+        Some((members.into_iter().map(member_status).collect(), has_quorum))
     };
     tokio::join!(nodes, members)
 }
@@ -291,7 +291,11 @@ async fn unreadable_secrets(client: &kube::Client) -> Result<Option<String>> {
 
 fn node_status(node: &Node) -> NodeStatus {
     let conditions = node.status().conditions();
-    let pressure = conditions.iter().filter(|c| c.status() == "True" && PRESSURES.contains(&c.type_()));
+    let pressure = conditions.iter().filter(|c| {
+        c.status() == "True"
+            && PRESSURES.contains(&c.type_())
+            && c.reason() != isopod_rules::node::DISK_FAULT_REASON
+    });
     let disk_fault = conditions.iter().find(|c| c.reason() == isopod_rules::node::DISK_FAULT_REASON);
     NodeStatus {
         name: node.name().to_owned(),

@@ -1,6 +1,7 @@
 //! What happens to one machine of the site, and how it is repaired.
 
-use super::{Site, WEB_PODS};
+use super::visitors::Stream;
+use super::{SERVICE, Site, WEB_PODS};
 use crate::TIMEOUT;
 use crate::machine::{MachineFault, shell};
 use crate::plan::other_server;
@@ -30,6 +31,8 @@ pub(crate) enum Event {
     FullDisk,
     Hang,
     Stop,
+    /// Without a drain.
+    Shutdown,
     /// After a drain.
     Reboot,
     /// Saturated CPUs, 5 % packet loss and 200 ms of latency.
@@ -47,6 +50,7 @@ impl fmt::Display for Event {
             Self::FullDisk => "full disk",
             Self::Hang => "isopod hangs",
             Self::Stop => "isopod stops",
+            Self::Shutdown => "shutdown without a drain",
             Self::Reboot => "drain and reboot",
             Self::Overload => "overload",
         })
@@ -54,9 +58,10 @@ impl fmt::Display for Event {
 }
 
 impl Event {
-    /// Whether no request may fail.
-    pub(super) fn is_harmless(self) -> bool {
-        matches!(self, Self::Stop | Self::Reboot)
+    /// Whether no request may fail. A shutdown ends the pods, and with them the connections that clients keep to them.
+    pub(super) fn is_harmless(self, stream: &Stream) -> bool {
+        let ends_at_pod = stream.keeps_alive && stream.address.ip() == SERVICE;
+        matches!(self, Self::Stop | Self::Reboot) || (self == Self::Shutdown && !ends_at_pod)
     }
 
     pub(super) fn needs_store(self) -> bool {
@@ -104,8 +109,10 @@ impl Event {
             Self::FullDisk => fill_disk(site, victim),
             Self::Hang => nodes[victim].signal(Signal::SIGSTOP),
             Self::Stop => nodes[victim].stop(),
-            Self::Reboot => {
-                drain(site, victim)?;
+            Self::Shutdown | Self::Reboot => {
+                if self == Self::Reboot {
+                    drain(site, victim)?;
+                }
                 site.cluster.nodes[victim].stop()?;
                 site.cluster.nodes[victim].down()?;
                 site.cluster.connect(victim, false)
@@ -118,7 +125,7 @@ impl Event {
         site.cluster.connect(victim, true)?;
         let node = &mut site.cluster.nodes[victim];
         match self {
-            Self::PowerLoss | Self::Stop => node.launch(&[]),
+            Self::PowerLoss | Self::Stop | Self::Shutdown => node.launch(&[]),
             Self::ReadOnlyDisk | Self::FrozenDisk => shell(node, &self.disk_fault().scripts()[1]),
             Self::StorePartition | Self::Partition => {
                 run_ok(node.host.command("nft").arg("delete table ip faults")).map(drop)

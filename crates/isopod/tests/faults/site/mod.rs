@@ -231,7 +231,7 @@ fn report(label: &str, event: Event, streams: &[Stream], failed: &[&Visit], begu
         row = row.column(name, seconds, Unit::Seconds);
     }
     row.column("Failed requests", failed.len() as f64, Unit::Count)
-        .at_most(event.is_harmless().then_some(0.0))
+        .at_most(streams.iter().all(|stream| event.is_harmless(stream)).then_some(0.0))
         .report();
 }
 
@@ -284,12 +284,10 @@ pub(crate) fn run(cluster: &mut TestCluster, options: &Options, (part, parts): (
                 .at_most(45.0);
             row.column("Pod replaced", replaced.as_secs_f64(), Unit::Seconds).at_most(60.0).report();
         }
-        let errors = BTreeSet::from_iter(failed.iter().map(|visit| (visit.stream, &visit.error)));
-        ensure!(
-            !event.is_harmless() || errors.is_empty(),
-            "{label}: {} requests failed: {errors:?}",
-            failed.len()
-        );
+        let is_spared = |name| streams.iter().any(|stream| stream.name == name && event.is_harmless(stream));
+        let errors = failed.iter().filter(|visit| is_spared(visit.stream));
+        let errors = BTreeSet::from_iter(errors.map(|visit| (visit.stream, &visit.error)));
+        ensure!(errors.is_empty(), "{label}: requests failed: {errors:?}");
     }
     site.open(&streams, TIMEOUT).map(drop)
 }

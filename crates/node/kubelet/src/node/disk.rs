@@ -48,6 +48,11 @@ impl DiskFault {
         self.cause == Cause::Stalled || !self.is_essential
     }
 
+    /// New pods would hang on a node that is still Ready. DiskPressure keeps the scheduler away, and evicts nothing.
+    pub(super) fn keeps_pods_away(&self) -> bool {
+        self.cause == Cause::Stalled && self.is_essential
+    }
+
     pub(super) fn message(&self) -> String {
         let directory = self.directory.display();
         match self.cause {

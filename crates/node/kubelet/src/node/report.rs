@@ -160,6 +160,7 @@ fn conditions(cx: &Context, runtime: &Runtime, before: &NodeStatus, now: Timesta
             (None, None) => (true, "KubeletReady", "kubelet is posting ready status".to_owned()),
         },
     };
+    let stall = cx.conditions.disk_fault.lock().clone().filter(|fault| !p.disk && fault.keeps_pods_away());
     let rows: [(&str, (bool, &str, String)); 4] = [
         (
             "MemoryPressure",
@@ -171,7 +172,12 @@ fn conditions(cx: &Context, runtime: &Runtime, before: &NodeStatus, now: Timesta
         ),
         (
             "DiskPressure",
-            pressure(p.disk, ["KubeletHasDiskPressure", "KubeletHasNoDiskPressure"], "disk pressure"),
+            match stall {
+                Some(fault) => (true, isopod_rules::node::DISK_FAULT_REASON, fault.message()),
+                None => {
+                    pressure(p.disk, ["KubeletHasDiskPressure", "KubeletHasNoDiskPressure"], "disk pressure")
+                }
+            },
         ),
         (
             "PIDPressure",

@@ -8,6 +8,9 @@
 //! Announcements carry the holder's [`Rank`]. A node with a better rank takes the address without a gap, once it has
 //! confirmed its own view of the cluster. So the address stays where it is when all nodes lose the API, whichever
 //! notices that first.
+//!
+//! A stale holder may be cut off, and its first announcement after its return would take the open connections from its
+//! successor. So it speaks only when probed, and listens for a successor before it announces a better rank.
 
 use std::time::Duration;
 
@@ -31,6 +34,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How long a holder that is leaving waits for a successor. Then it lets go, which nodes without ranks understand too.
 const SUCCESSION_MAX: Duration = Duration::from_secs(1);
+
+/// How long a holder that was stale listens for a successor's announcement.
+const LISTENING: Duration = Duration::from_millis(1200);
+/// How long a node that was stale leaves the address to a stale holder, which is probably recovering too.
+const RECOVERY: Duration = Duration::from_secs(4);
 
 /// A frame to send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -63,6 +71,12 @@ pub(crate) struct Election {
     rank: Rank,
     /// When the rank last changed.
     ranked: Instant,
+    /// When the rank last improved from stale.
+    recovered: Option<Instant>,
+    /// Until when this node, as the holder, yields to any node with a current view.
+    listening: Option<Instant>,
+    /// As a stale holder, it has nothing to announce.
+    is_quiet: bool,
     /// When this node's view of the cluster was last known to be current.
     confirmed: Option<Instant>,
     state: State,
@@ -83,6 +97,9 @@ impl Election {
             stagger,
             rank,
             ranked: now,
+            recovered: None,
+            listening: None,
+            is_quiet: false,
             confirmed: None,
             state: State::Standby { holder: None, probes: 0 },
             next: now,
@@ -104,15 +121,18 @@ impl Election {
     fn takeover(&self) -> Option<Instant> {
         let worse = self.worse_holder.filter(|worse| self.rank < worse.rank)?;
         match self.confirmed.filter(|confirmed| *confirmed >= worse.since) {
-            Some(confirmed) => Some(confirmed + self.delay(self.rank)),
+            Some(confirmed) => {
+                let recovered = self.recovered.filter(|_| worse.rank == Rank::Stale).map(|at| at + RECOVERY);
+                Some(recovered.map_or(confirmed, |at| at.max(confirmed)) + self.delay(self.rank))
+            }
             None => (worse.rank == Rank::Leaving).then(|| worse.since + self.delay(Rank::Stale)),
         }
     }
 
-    /// When [`tick`](Self::tick) is due. Never, for a node that has left.
+    /// When [`tick`](Self::tick) is due. Never, for a node that has left or is quiet.
     pub(crate) fn next(&self) -> Option<Instant> {
         let next = self.takeover().map_or(self.next, |takeover| takeover.min(self.next));
-        (self.holds() || self.rank != Rank::Leaving).then_some(next)
+        (!self.is_quiet && (self.holds() || self.rank != Rank::Leaving)).then_some(next)
     }
 
     pub(crate) fn holds(&self) -> bool {
@@ -139,10 +159,15 @@ impl Election {
         if self.worse_holder.is_none() || self.needs_confirmation() {
             self.confirmed = confirmed;
         }
-        if std::mem::replace(&mut self.rank, rank) != rank {
+        let previous = std::mem::replace(&mut self.rank, rank);
+        if previous != rank {
             self.ranked = now;
+            self.recovered = (previous == Rank::Stale && rank < previous).then_some(now);
+            let was_quiet = std::mem::take(&mut self.is_quiet);
+            self.listening = self.recovered.filter(|_| was_quiet).map(|at| at + LISTENING);
             if self.holds() {
-                (self.state, self.next) = (State::Holding { announcements: 0 }, now);
+                (self.state, self.next) =
+                    (State::Holding { announcements: 0 }, self.listening.unwrap_or(now));
             }
         }
     }
@@ -167,6 +192,7 @@ impl Election {
         };
         let is_settled =
             self.state == (State::Holding { announcements: REPEATS }) && self.rank != Rank::Leaving;
+        self.is_quiet = is_settled && self.rank == Rank::Stale;
         self.next = now + if is_settled { HEARTBEAT } else { REPEAT };
         if !self.holds() {
             return Frame::Probe;
@@ -183,7 +209,9 @@ impl Election {
 
     /// Another machine has the address.
     pub(crate) fn hear_claim(&mut self, from: Mac, rank: Rank, now: Instant) {
+        self.is_quiet = false;
         match self.state {
+            State::Holding { .. } if rank < Rank::Stale && Some(now) < self.listening => self.probed = 0,
             // Neighbours have just learnt the wrong address, from a node that may hear nothing.
             State::Holding { .. } if self.rank < rank => return self.next = now,
             State::Holding { .. } if self.rank == rank && self.own < from => {
@@ -208,7 +236,7 @@ impl Election {
     /// Another machine asks whether the address is free.
     pub(crate) fn hear_probe(&mut self, from: Mac, now: Instant) {
         match self.state {
-            State::Holding { .. } => self.next = now,
+            State::Holding { .. } => (self.next, self.is_quiet) = (now, false),
             State::Standby { holder, .. } if holder == Some(from) => {
                 (self.state, self.probed) = (State::Standby { holder: None, probes: 0 }, 0);
                 self.next = now + self.delay(self.rank);
@@ -391,6 +419,33 @@ mod tests {
             link.nodes[1].hear_claim([0; 6], Rank::Stale, link.now);
             assert_eq!(link.nodes[1].next(), Some(link.now));
             assert_eq!(link.run(500), [1]);
+        }
+    }
+
+    #[test]
+    fn node_that_was_cut_off_returns_without_an_announcement() {
+        // The holder, and a standby that takes the address because it hears nobody.
+        for (cut, holder) in [(1, 2), (0, 1)] {
+            let mut link = Link::with_ranks([Rank::Fit; 3], true);
+            link.cut = Some(cut);
+            link.nodes[cut].observe(Rank::Stale, None, link.now);
+            assert_eq!(link.run(9000).len(), 2);
+            link.cut = None;
+            assert_eq!(link.nodes[cut].next(), None);
+            link.nodes[cut].observe(Rank::Fit, Some(link.now), link.now);
+            assert_eq!(link.nodes[cut].next(), Some(link.now + LISTENING));
+            assert_eq!((link.run(1100), link.run(30_000)), (vec![holder], vec![holder]));
+        }
+    }
+
+    #[test]
+    fn holder_keeps_the_address_if_another_node_recovers_from_an_api_outage_first() {
+        let mut link = Link::with_ranks([Rank::Stale; 3], false);
+        assert_eq!(link.run(30_000), [1]);
+        link.has_api = true;
+        for (node, millis) in [(0, 2000), (1, 30_000)] {
+            link.nodes[node].observe(Rank::Fit, Some(link.now), link.now);
+            assert_eq!((link.run(millis), link.had_gap), (vec![1], false));
         }
     }
 }

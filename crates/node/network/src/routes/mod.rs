@@ -68,6 +68,7 @@ pub fn run(
         let mut due = Instant::now() + RESYNC;
         let mut syncer = RouteSyncer::new(handle, config);
         tokio::spawn(crate::silence::watch(syncer.targets.subscribe()));
+        tokio::spawn(crate::silence::departure::announce(syncer.probed_ranges.subscribe()));
         let mut guard_deletions = Monitor::open(Scope::Deletions(overlay::TABLE));
         loop {
             tokio::select! {

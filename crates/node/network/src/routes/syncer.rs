@@ -58,6 +58,8 @@ pub(super) struct RouteSyncer {
     pub(super) unreached: BTreeSet<Key>,
     pub(super) next_handshake_check: Instant,
     backoff: Backoff,
+    /// This node's pod CIDRs, if there are other nodes.
+    pub(super) probed_ranges: watch::Sender<Vec<IpNet>>,
     /// The table that guards the VXLAN port, while the overlay exists.
     guard: Option<OwnTables>,
     netfilter: Netlink,
@@ -74,6 +76,7 @@ impl RouteSyncer {
             wireguard: overlay.map(|overlay| Wireguard::new(overlay.wireguard)),
             prober: Prober::new(),
             targets: watch::Sender::default(),
+            probed_ranges: watch::Sender::default(),
             unreached: BTreeSet::new(),
             next_handshake_check: Instant::now(),
             backoff: Backoff::new(HANDSHAKE_POLL_MIN, HANDSHAKE_POLL_MAX),
@@ -119,6 +122,8 @@ impl RouteSyncer {
             Some((gateway(first), Target { name: name.clone(), ranges, is_routed: routed.contains(&first) }))
         });
         self.targets.send_replace(targets.collect());
+        let own = nodes.get(&self.config.node_name).filter(|_| !peers.is_empty());
+        self.probed_ranges.send_replace(own.map(|own| own.ranges.clone()).unwrap_or_default());
     }
 
     /// The other nodes in the order of their names, without their implausible claims.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// The interval between two rounds of probes.
-const ROUND: Duration = Duration::from_secs(1);
+pub(super) const ROUND: Duration = Duration::from_secs(1);
 /// The interval between the probes of a node that has not answered.
 const REPEAT: Duration = Duration::from_millis(200);
 /// Lost probes in a row that make a node silent. With 5 % loss in each direction, one series in 10⁸ is lost.
@@ -21,6 +21,8 @@ pub(super) const ROUND_NODES_MAX: usize = 32;
 /// How long a node must answer before it gets traffic again. That doubles with each further silence.
 const HOLD_MIN: Duration = Duration::from_secs(3);
 const HOLD_MAX: Duration = Duration::from_secs(60);
+/// How long a node is avoided once it has said that it is stopping. By then it is silent, or NotReady.
+const HOLD_LEAVING: Duration = Duration::from_secs(30);
 /// A silence is forgotten after this time.
 const MEMORY: Duration = Duration::from_secs(600);
 
@@ -157,6 +159,12 @@ impl Detector {
             State::Returning(until) if now < until => State::Returning(until),
             _ => State::Answering,
         };
+    }
+
+    pub(super) fn leaves(&mut self, gateway: IpAddr, now: Instant) {
+        if let Some(node) = self.nodes.get_mut(&gateway) {
+            (node.lost, node.state) = (0, State::Returning(now + HOLD_LEAVING));
+        }
     }
 
     /// Takes back a probe that this node could not send.
@@ -315,5 +323,12 @@ mod tests {
         assert_eq!([(); 7].map(|()| flap(&mut cluster)), [3, 6, 12, 24, 48, 60, 60]);
         assert_eq!(cluster.until(true, MEMORY), None);
         assert_eq!(flap(&mut cluster), 3);
+    }
+
+    #[test]
+    fn stopping_node_is_avoided_at_once_although_its_kernel_goes_on_answering() {
+        let mut cluster = Cluster::new(2);
+        cluster.detector.leaves(gateway(1), cluster.now);
+        assert_eq!(cluster.until(false, 60 * SECOND), Some(HOLD_LEAVING));
     }
 }

@@ -3,8 +3,9 @@
 //!
 //! A probe is a TCP connection attempt to a closed port of the other node's pod gateway. It takes the path of pod traffic,
 //! and that node's kernel answers it with a reset. So a node needs no support for probes, and answers them whatever its
-//! load, also while isopod restarts there.
+//! load, also while isopod restarts there. Only a node that is [stopping](departure) accepts the connection.
 
+pub(crate) mod departure;
 mod detector;
 
 pub(crate) use detector::{Target, Targets};
@@ -32,6 +33,7 @@ const UNANSWERED_MAX: usize = 256;
 
 enum Outcome {
     Answered,
+    Leaving,
     Lost,
     /// As when the process is out of descriptors.
     Unsent,
@@ -39,7 +41,10 @@ enum Outcome {
 
 async fn probe(gateway: IpAddr) -> (IpAddr, Outcome) {
     let outcome = match timeout(ANSWER_TIME_MAX, TcpStream::connect((gateway, PORT))).await {
-        Ok(Ok(_)) => Outcome::Answered,
+        Ok(Ok(stream)) => match timeout(ANSWER_TIME_MAX, departure::is_announced(stream)).await {
+            Ok(true) => Outcome::Leaving,
+            _ => Outcome::Answered,
+        },
         Ok(Err(error)) => match error.kind() {
             ErrorKind::ConnectionRefused => Outcome::Answered,
             ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable | ErrorKind::NetworkDown => {
@@ -75,6 +80,7 @@ pub(crate) async fn watch(mut targets: watch::Receiver<Targets>) {
             Some((gateway, outcome)) = probes.next() => {
                 match outcome {
                     Outcome::Answered => detector.answered(gateway, Instant::now()),
+                    Outcome::Leaving => detector.leaves(gateway, Instant::now()),
                     Outcome::Unsent => detector.unsent(gateway),
                     Outcome::Lost => {}
                 }
@@ -98,7 +104,7 @@ pub(crate) async fn watch(mut targets: watch::Receiver<Targets>) {
         due = detector.due();
         let names = BTreeSet::from_iter(detector.avoided().map(|target| target.name.clone()));
         for node in names.difference(&avoided) {
-            tracing::warn!(node, "node does not answer, so its pods get no new connections from this node");
+            tracing::warn!(node, "node does not answer or is stopping, so this node avoids its pods");
         }
         for node in avoided.difference(&names) {
             tracing::info!(node, "node is no longer avoided");

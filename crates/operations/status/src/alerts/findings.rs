@@ -3,7 +3,7 @@
 //! The report is taken apart, and each part is assessed alone, so an alert has the rules and the words of
 //! `isopod status`. A problem in a part that is not listed here is still found, as [`Kind::Unhealthy`].
 
-use crate::assess::{assess, cut_gateways, is_about_lost_nodes, node_at};
+use crate::assess::{assess, cut_gateways, is_about_lost_nodes, no_quorum, node_at};
 use crate::report::{MemberStatus, NodeStatus, ProcessRole, ProcessStatus, Report};
 use isopod_cli::output::age;
 use isopod_network::check::traffic::{self, Route};
@@ -220,15 +220,28 @@ impl Collector {
 /// The findings in the nodes and members, as far as a server could read them.
 pub(super) fn of_machines(
     nodes: Option<Vec<NodeStatus>>,
-    members: Option<Vec<MemberStatus>>,
+    members: Option<(Vec<MemberStatus>, bool)>,
     now: Timestamp,
 ) -> Findings {
-    let answered = [(Kind::NodeUnhealthy, nodes.is_some()), (Kind::MemberUnhealthy, members.is_some())];
+    let (members, without_quorum) = match members {
+        Some((members, true)) => (Some(members), None),
+        // A firewall may hide members from this check only.
+        other => (None, other.filter(|_| nodes.is_none()).map(|(members, _)| members)),
+    };
+    let answered = [
+        (Kind::NodeUnhealthy, nodes.is_some()),
+        (Kind::MemberUnhealthy, members.is_some()),
+        (Kind::QuorumLost, members.is_some()),
+    ];
     let answered =
         answered.into_iter().filter_map(|(kind, is_answered)| is_answered.then_some(kind)).collect();
     let findings = Findings { check: Check::Machines, answered, ..Findings::default() };
     let mut all = Collector { findings, role: ProcessRole::Server, log: String::new(), now };
     all.machines(nodes.unwrap_or_default(), members.unwrap_or_default());
+    if let Some(members) = without_quorum {
+        let problem = no_quorum(&Report { members, ..Report::default() });
+        all.add(Kind::QuorumLost, Severity::Critical, "", "", &[problem]);
+    }
     all.findings
 }
 
@@ -372,7 +385,7 @@ mod tests {
             NodeStatus { is_cordoned: true, ..node(4, true) },
         ];
         let members = vec![member("n1", false), member("n3", true), member("witness", false)];
-        let findings = of_machines(Some(nodes), Some(members), Timestamp::UNIX_EPOCH);
+        let findings = of_machines(Some(nodes), Some((members, true)), Timestamp::UNIX_EPOCH);
         let hold = |it: &Identity| findings.holds[&(it.kind, it.subject.clone())];
         let beginning = findings.found.keys().filter(|it| hold(it) != EXPLAINED);
         let beginning = Vec::from_iter(
@@ -419,5 +432,12 @@ mod tests {
                 && found(ProcessRole::Server, false, false).is_empty()
         );
         assert!(found(ProcessRole::Agent, false, true).is_empty());
+    }
+
+    #[test]
+    fn check_of_the_machines_finds_a_lost_quorum_unless_the_store_answers() {
+        let members = || Some((vec![member("n1", false), member("n2", false)], false));
+        assert_eq!(names(&of_machines(None, members(), Timestamp::UNIX_EPOCH)), ["QuorumLost Critical @"]);
+        assert!(of_machines(Some(Vec::new()), members(), Timestamp::UNIX_EPOCH).found.is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Lets the holders of virtual IPs hand them over before the process stops. All components still run meanwhile.
+//! Lets the holders of virtual IPs hand them over, and the pods' traffic move, before the process stops. All components still run meanwhile.
 
 use super::drain::GRACE;
 use std::sync::LazyLock;
