@@ -98,6 +98,7 @@ pub(crate) async fn run(args: UpArgs) -> Result<()> {
     config.notes.iter().for_each(|note| eprintln!("warning: {note}"));
     data_dir::require_entry(&config.data_dir)?;
     let timeout = Duration::from_secs(args.timeout_seconds);
+    isopod_installation::process::await_stop(&config.data_dir, timeout)?;
     let starter = Starter { args: &args, config: &config, begin };
     if let Role::Agent(joined) = Role::of(&config.data_dir)? {
         let mut started = starter.agent(&joined.node).await?;

@@ -11,10 +11,13 @@ use nix::unistd::Pid;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant, SystemTime};
 
 /// Name of the pid file in the data directory.
 const PID_FILE: &str = "server.pid";
+
+static OWN_DATA_DIR: OnceLock<PathBuf> = OnceLock::new();
 
 /// A process, identified by PID and start time so that PID reuse is detected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +57,13 @@ impl Process {
 
     fn alive(&self) -> bool {
         start_time(self.pid) == Some(self.start)
+    }
+
+    /// Whether SIGKILL is pending.
+    fn is_killed(&self) -> bool {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
+        let pending = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("ShdPnd:")?.trim(), 16).ok());
+        pending.is_some_and(|signals| signals & 1 << (Signal::SIGKILL as u32 - 1) != 0)
     }
 
     /// The process that has this PID now.
@@ -163,12 +173,41 @@ pub fn pause(time: Duration) {
 pub fn write_pid_file(data_dir: &Path) -> Result<()> {
     let Process { pid, start } = Process::own()?;
     let file = path(data_dir);
+    OWN_DATA_DIR.get_or_init(|| data_dir.to_owned());
     isopod_files::atomic::write_reserved(
         &file,
         format!("{pid} {start}\n"),
         isopod_files::atomic::Options::PRIVATE,
     )
     .with_context(|| format!("failed to write {}", file.display()))
+}
+
+/// Makes [`await_stop`] wait until the result is dropped. The mark is a lock on the directory, which needs no writable
+/// disk and ends with its process.
+pub fn mark_stop(data_dir: &Path) -> Option<std::fs::File> {
+    std::fs::File::open(data_dir).ok().filter(|directory| directory.lock_shared().is_ok())
+}
+
+/// Marks the stop of this process, if it is a server or an agent, until it exits.
+pub(crate) fn mark_own_stop() {
+    static MARK: OnceLock<Option<std::fs::File>> = OnceLock::new();
+    MARK.get_or_init(|| mark_stop(OWN_DATA_DIR.get()?));
+}
+
+/// Waits for a server or agent that is stopping or has been killed, and for `isopod down`.
+pub fn await_stop(data_dir: &Path, patience: Duration) -> Result<()> {
+    let is_marked = || {
+        let directory = std::fs::File::open(data_dir);
+        directory.is_ok_and(|it| matches!(it.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
+    };
+    let until = Instant::now() + patience;
+    while is_marked() || Process::of(data_dir).is_some_and(|process| process.is_killed()) {
+        if Instant::now() >= until {
+            bail!("isopod is still stopping on {}: repeat this command later", data_dir.display());
+        }
+        pause(Duration::from_millis(20));
+    }
+    Ok(())
 }
 
 /// When the running server or agent last read its flags, which a restart in place does too.
@@ -195,5 +234,16 @@ mod tests {
         }
         assert!(Process::of(original.path()).is_some());
         assert_eq!(Process::of(copy.path()), None);
+    }
+
+    #[test]
+    fn a_stop_is_awaited_until_all_its_marks_are_gone() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut marks = vec![mark_stop(directory.path()), mark_stop(directory.path())];
+        while !marks.is_empty() {
+            assert!(await_stop(directory.path(), Duration::ZERO).is_err());
+            marks.pop();
+        }
+        await_stop(directory.path(), Duration::from_secs(30)).expect("stopped");
     }
 }

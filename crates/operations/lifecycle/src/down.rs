@@ -60,6 +60,7 @@ pub fn run(args: DownArgs) -> LocalBoxFuture<'static, Result<()>> {
             }
             purge::confirm(data_dir, departure.as_ref(), args.yes)?;
         }
+        let _stop = isopod_installation::process::mark_stop(data_dir);
         // Damaged files must not keep anything running.
         let name = if matches!(Role::of(data_dir), Ok(Role::Agent(_))) { "agent" } else { "server" };
         let (process, service) = (Process::of(data_dir), Service::of(data_dir));

@@ -173,14 +173,7 @@ fn disk_faults(report: &Report) -> Option<String> {
 
 fn cluster(report: &Report, problems: &mut Vec<String>) {
     let failure = report.store.as_ref().and_then(|store| store.failure.as_ref());
-    problems.extend(failure.map(|failure| {
-        let is_disk =
-            [isopod_kv::LOG_FAILED, isopod_kv::LOG_STALLED].iter().any(|cause| failure.contains(cause));
-        format!(
-            "the store is unhealthy: {failure}{}",
-            if is_disk { ": check its disk, and `dmesg`" } else { "" }
-        )
-    }));
+    problems.extend(failure.map(|failure| format!("the store is unhealthy: {failure}")));
     problems.extend(report.api.unreadable_secrets.iter().map(|error| {
         format!(
             "Secrets cannot be read ({error}): restore pki/encryption-config.yaml, or the file of \

@@ -17,6 +17,8 @@ pub async fn stop_signal() -> Result<()> {
         () = restart::requested() => return Ok(()),
     }
     if !isopod_connections::handover::is_restarting() {
+        // On a thread of its own, since a failing disk may block it.
+        std::thread::spawn(crate::process::mark_own_stop);
         tokio::select! {
             () = isopod_connections::handover::depart() => {}
             _ = terminate.recv() => {}
