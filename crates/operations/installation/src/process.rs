@@ -62,7 +62,9 @@ impl Process {
     /// Whether SIGKILL is pending.
     fn is_killed(&self) -> bool {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
-        let pending = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("ShdPnd:")?.trim(), 16).ok());
+        let pending = status
+            .lines()
+            .find_map(|line| u64::from_str_radix(line.strip_prefix("ShdPnd:")?.trim(), 16).ok());
         pending.is_some_and(|signals| signals & 1 << (Signal::SIGKILL as u32 - 1) != 0)
     }
 
