@@ -132,12 +132,14 @@ async fn inject_faults(members: &mut Members, load: &Load) -> Result<()> {
     load.bulk.replace(false);
     members.free_disk()?;
     members.until_no_space(false).await?;
-    // Nearly full, which the member reports before writes fail.
+    // Nearly full, which raises the alarm before writes fail if the quorum needs that member.
+    members.kill(0)?;
     members.fill_disk(NEARLY_FULL_BYTES)?;
     load.bulk.replace(true);
     members.until_no_space(true).await?;
     load.bulk.replace(false);
     members.free_disk()?;
+    members.launch(0)?;
     members.until_no_space(false).await?;
     for member in 0..3 {
         members.kill(member)?;
