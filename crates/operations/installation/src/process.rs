@@ -59,13 +59,20 @@ impl Process {
         start_time(self.pid) == Some(self.start)
     }
 
-    /// Whether SIGKILL is pending.
-    fn is_killed(&self) -> bool {
+    /// Whether the process was killed, and may still have its files. Its first thread becomes a zombie before the others end.
+    fn is_dying(&self) -> bool {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.pid)).unwrap_or_default();
-        let pending = status
-            .lines()
-            .find_map(|line| u64::from_str_radix(line.strip_prefix("ShdPnd:")?.trim(), 16).ok());
-        pending.is_some_and(|signals| signals & 1 << (Signal::SIGKILL as u32 - 1) != 0)
+        let field = |name| status.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().trim();
+        let pending = u64::from_str_radix(field("ShdPnd:"), 16).unwrap_or(0);
+        let has_ended = field("State:").starts_with('Z') && field("Threads:") == "1";
+        pending & 1 << (Signal::SIGKILL as u32 - 1) != 0 && !has_ended
+    }
+
+    /// The process that the pid file names.
+    fn recorded(data_dir: &Path) -> Option<Self> {
+        let text = std::fs::read_to_string(path(data_dir)).ok()?;
+        let (pid, start) = text.trim().split_once(' ')?;
+        Some(Self { pid: pid.parse().ok()?, start: start.parse().ok()? })
     }
 
     /// The process that has this PID now.
@@ -75,10 +82,7 @@ impl Process {
 
     /// The running server of a data directory.
     pub fn of(data_dir: &Path) -> Option<Self> {
-        let text = std::fs::read_to_string(path(data_dir)).ok()?;
-        let (pid, start) = text.trim().split_once(' ')?;
-        let process = Process { pid: pid.parse().ok()?, start: start.parse().ok()? };
-        (process.alive() && is_locked(data_dir)).then_some(process)
+        Self::recorded(data_dir).filter(|process| process.alive() && is_locked(data_dir))
     }
 
     /// The running server or agent, for a command that needs one.
@@ -203,7 +207,7 @@ pub fn await_stop(data_dir: &Path, patience: Duration) -> Result<()> {
         directory.is_ok_and(|it| matches!(it.try_lock(), Err(std::fs::TryLockError::WouldBlock)))
     };
     let until = Instant::now() + patience;
-    while is_marked() || Process::of(data_dir).is_some_and(|process| process.is_killed()) {
+    while is_marked() || Process::recorded(data_dir).is_some_and(|process| process.is_dying()) {
         if Instant::now() >= until {
             bail!("isopod is still stopping on {}: repeat this command later", data_dir.display());
         }
