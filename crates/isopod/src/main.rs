@@ -25,6 +25,8 @@ mod import;
 mod last_start;
 mod local_nodes;
 mod log_filter;
+#[cfg(tokio_unstable)]
+mod long_polls;
 mod manual;
 mod memory;
 mod next_step;

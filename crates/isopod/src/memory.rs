@@ -50,6 +50,8 @@ pub(crate) fn runtime(workers: Option<usize>) -> std::io::Result<Runtime> {
     if let Some(workers) = workers {
         builder.worker_threads(workers);
     }
+    #[cfg(tokio_unstable)]
+    crate::long_polls::detect(&mut builder)?;
     let runtime = builder.build()?;
     let of_pool = Arc::clone(&reclaimer);
     isopod_files::blocking::on_thread_sleep(move || of_pool.before_park());

@@ -89,6 +89,7 @@ pub mod recovery;
 mod request_metrics;
 pub mod servers;
 pub mod store;
+mod time_slice;
 mod tls;
 mod transport;
 mod user_agent;
@@ -114,6 +115,7 @@ pub use leader_election::{ElectionSettings, LeaderElectionConfig, LeaderElector}
 pub use list_watch::{Event, Freshness, Watch};
 pub use servers::Servers;
 pub use store::Store;
+pub use time_slice::TimeSlice;
 pub use tls::tls_config;
 pub use user_agent::Component;
 pub use workqueue::WorkQueue;

@@ -90,10 +90,12 @@ async fn run_loops(context: Context) {
         }
     }
     let mut tasks = tokio::task::JoinSet::new();
-    let registered: Vec<_> = isopod_client::batch(|| {
+    let (registered, unserved): (Vec<_>, _) = isopod_client::batch(|| {
         let all = controllers::ALL.iter();
-        all.map(|(name, register)| (name, context.config.enables(name).then(|| register(&context)).flatten()))
-            .collect()
+        let all = all.map(|(name, register)| {
+            (name, context.config.enables(name).then(|| register(&context)).flatten())
+        });
+        (all.collect(), controllers::unserved::register(&context))
     });
     for (name, running) in registered {
         if let Some(running) = running {
@@ -109,7 +111,7 @@ async fn run_loops(context: Context) {
             );
         }
     }
-    if let Some(running) = isopod_client::batch(|| controllers::unserved::register(&context)) {
+    if let Some(running) = unserved {
         tasks.spawn(running);
     }
     while tasks.join_next().await.is_some() {}

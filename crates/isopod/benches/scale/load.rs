@@ -26,14 +26,16 @@ pub(crate) async fn run(cluster: &mut Cluster, report: &mut Report) -> Result<()
     let mut workload = Workload::new(cluster);
     println!("  {}", workload.describe());
     fill(cluster, &workload, report).await?;
+    cluster.plane.print_long_polls()?;
     let result = steady(cluster, report).await;
-    report.check("steady", result);
+    report.check("steady", result.and(cluster.plane.print_long_polls()));
     let result = churn::run(cluster, &workload.namespaces, "churn", report).await;
     report.check("churn", result.and(cluster.await_pods(workload.pods()).await));
+    cluster.plane.print_long_polls()?;
     let result = lists(cluster, &workload, report).await;
-    report.check("LIST", result);
+    report.check("LIST", result.and(cluster.plane.print_long_polls()));
     let result = restart(cluster, report).await;
-    report.check("restart", result);
+    report.check("restart", result.and(cluster.plane.print_long_polls()));
     change(cluster, "scale", report, workload.scale(cluster)).await?;
     change(cluster, "update", report, workload.update(cluster)).await?;
     change(cluster, "Jobs", report, workload.run_jobs(cluster)).await?;
@@ -242,6 +244,6 @@ async fn change(
         report.add(format!("{phase}: time for {pods} pods"), used.seconds, Unit::Seconds);
         report.add(format!("{phase}: CPU per pod"), used.cpu_seconds * 1e3 / pods as f64, Unit::Milliseconds);
     });
-    report.check(phase, result);
+    report.check(phase, result.and(cluster.plane.print_long_polls()));
     Ok(())
 }

@@ -10,6 +10,7 @@ use isopod_testkit::Process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -29,6 +30,8 @@ const CERTIFICATE_LIFE: Duration = Duration::from_secs(24 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Lines of each log that are printed after a failure.
 const LOG_LINES: usize = 8;
+/// The report of `src/long_polls.rs`.
+const LONG_POLLS: &str = "long-polls";
 
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Topology {
@@ -153,6 +156,7 @@ impl ControlPlane {
     fn spawn(&mut self, name: String, serves_api: bool, program: &Path, arguments: &[String]) -> Result<()> {
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(program).args(arguments);
+        command.env("ISOPOD_TEST_LONG_POLLS", self.file(LONG_POLLS));
         let child = Process::start_logged(&mut command, self.file(&format!("{name}.log")).as_ref())?.into();
         self.processes.push(Component { name, serves_api, command, child });
         Ok(())
@@ -312,6 +316,23 @@ impl ControlPlane {
     pub(crate) fn reset_peak(&self) -> Result<()> {
         let reset = |process: &Component| fs::write(format!("/proc/{}/clear_refs", process.pid()), "5");
         self.processes.iter().try_for_each(reset).context("failed to reset the peak memory")
+    }
+
+    /// Prints the tasks that have run for more than 20 ms without yielding since the last call.
+    pub(crate) fn print_long_polls(&self) -> Result<()> {
+        let path = self.file(LONG_POLLS);
+        // Other programs, and earlier releases, have no detector.
+        let Ok(report) = fs::read_to_string(&path) else { return Ok(()) };
+        fs::write(&path, "")?;
+        let mut tasks = BTreeMap::<&str, Vec<u32>>::new();
+        for (milliseconds, place) in report.lines().filter_map(|line| line.split_once(' ')) {
+            tasks.entry(place).or_default().push(milliseconds.parse()?);
+        }
+        for (place, times) in tasks {
+            let longest = times.iter().max().unwrap_or(&0);
+            println!("    did not yield for up to {longest} ms, {} times: the task of {place}", times.len());
+        }
+        Ok(())
     }
 
     pub(crate) fn log_tails(&self) -> String {

@@ -1,4 +1,4 @@
-//! Registers many indexes and handlers with two passes over each store, instead of one for each of them.
+//! Registers many indexes and handlers with one pass over each store, instead of one for each of them.
 //!
 //! A pass over a large store decodes all of its objects. A controller manager that becomes leader adds dozens of indexes
 //! and handlers to a filled store of pods, and that many passes would take longer than its lease lasts.
@@ -24,22 +24,22 @@ pub(super) struct Registrations<K> {
 }
 
 trait Deferred: Any {
-    fn add_indexes(&mut self);
-    fn add_handlers(&mut self);
+    fn declare_indexes(&mut self);
+    fn replay(&mut self);
 }
 
 impl<K: ApiObject> Deferred for Registrations<K> {
-    fn add_indexes(&mut self) {
-        self.informer.0.store.add_indexes(std::mem::take(&mut self.indexes));
+    fn declare_indexes(&mut self) {
+        self.informer.0.store.declare_indexes(std::mem::take(&mut self.indexes));
     }
 
-    fn add_handlers(&mut self) {
-        self.informer.add_handlers(std::mem::take(&mut self.handlers));
+    fn replay(&mut self) {
+        self.informer.replay(std::mem::take(&mut self.handlers));
     }
 }
 
 /// Runs `register`, whose calls of [`Informer::add_index`] and [`Informer::on_change`] take effect when it returns:
-/// first all indexes, and then the handlers, informer by informer. Other threads are not affected.
+/// informer by informer, as if each listed its objects now. Other threads are not affected.
 pub fn batch<T>(register: impl FnOnce() -> T) -> T {
     /// Ends the batch also if `register` panics, since the thread goes on to run other tasks.
     struct Open(Option<Vec<Box<dyn Deferred>>>);
@@ -51,8 +51,8 @@ pub fn batch<T>(register: impl FnOnce() -> T) -> T {
     let open = Open(BATCH.replace(Some(Vec::new())));
     let result = register();
     let mut deferred = BATCH.take().unwrap_or_default();
-    deferred.iter_mut().for_each(|informer| informer.add_indexes());
-    deferred.iter_mut().for_each(|informer| informer.add_handlers());
+    deferred.iter_mut().for_each(|informer| informer.declare_indexes());
+    deferred.iter_mut().for_each(|informer| informer.replay());
     drop(open);
     result
 }
@@ -77,8 +77,8 @@ impl<K: ApiObject> Informer<K> {
             None
         });
         if let Some(mut new) = immediate {
-            new.add_indexes();
-            new.add_handlers();
+            new.declare_indexes();
+            new.replay();
         }
     }
 }

@@ -172,7 +172,7 @@ impl ApiObject for CountedPod {
 }
 
 #[test]
-fn a_batch_of_registrations_decodes_each_object_twice_and_keeps_none() {
+fn a_batch_of_registrations_decodes_each_object_once_and_keeps_none() {
     let mut reflect = Reflect::<CountedPod>::new();
     add(&mut reflect, 0..LARGE_FROM);
     let (informer, calls) = (reflect.informer.clone(), Arc::new(Mutex::new([0; 10])));
@@ -190,8 +190,18 @@ fn a_batch_of_registrations_decodes_each_object_twice_and_keeps_none() {
             informer.add_index(BY_CONTROLLER_UID, controller_uid);
         }
     });
-    assert_eq!((DECODED.get(), *calls.lock()), (2 * (LARGE_FROM - PACKED_FROM), [LARGE_FROM; 10]));
+    assert_eq!((DECODED.get(), *calls.lock()), (LARGE_FROM - PACKED_FROM, [LARGE_FROM; 10]));
     assert!(ALLOCATED.get().wrapping_sub(before) < 200 * LARGE_FROM);
     let owner = controller_uid(&decoded(&document(LARGE_FROM - 1)));
+    assert_eq!(informer.store().by_index(BY_CONTROLLER_UID, &owner[0]).len(), REPLICAS);
+}
+
+#[test]
+fn an_index_that_another_batch_has_only_declared_is_filled_when_add_index_returns() {
+    let mut reflect = Reflect::<CountedPod>::new();
+    add(&mut reflect, 0..REPLICAS);
+    let (informer, owner) = (reflect.informer.clone(), controller_uid(&decoded(&document(0))));
+    informer.store().declare_indexes(vec![NewIndex::new(BY_CONTROLLER_UID, controller_uid::<CountedPod>)]);
+    informer.add_index(BY_CONTROLLER_UID, controller_uid);
     assert_eq!(informer.store().by_index(BY_CONTROLLER_UID, &owner[0]).len(), REPLICAS);
 }

@@ -9,9 +9,10 @@ mod position;
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use isopod_api::kind::ApiObject;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -21,6 +22,9 @@ use crate::store::{Caching, EXPIRY_PERIOD, NewIndex, Source, Store};
 
 pub use batch::batch;
 pub use position::{CachePosition, CompletedList};
+
+/// How long an async worker waits for the pass of a registration, before another thread replaces the worker.
+const REPLAY_WAIT_MAX: Duration = Duration::from_millis(10);
 
 /// What happened to an object.
 #[derive(Debug)]
@@ -116,13 +120,17 @@ impl<K: ApiObject> Informer<K> {
         self.register(|new| new.handlers.push(handler));
     }
 
-    fn add_handlers(&self, new: Vec<Handler<K>>) {
-        if new.is_empty() {
-            return;
-        }
-        let mut handlers = self.0.handlers.lock();
-        self.0.store.replay(|object| self.dispatch(&Change::Added(object), &new));
+    /// Fills the new indexes, and shows all objects to the new handlers.
+    fn replay(&self, new: Vec<Handler<K>>) {
+        let mut handlers = self.handlers();
+        let add = |object| self.dispatch(&Change::Added(object), &new);
+        self.0.store.replay((!new.is_empty()).then_some(add));
         handlers.extend(new);
+    }
+
+    fn handlers(&self) -> MutexGuard<'_, Vec<Handler<K>>> {
+        let soon = self.0.handlers.try_lock_for(REPLAY_WAIT_MAX);
+        soon.unwrap_or_else(|| isopod_files::blocking::run(|| self.0.handlers.lock()))
     }
 
     /// Keys that changed, level-triggered: bounded by the number of objects, however slow the reader.
@@ -158,19 +166,25 @@ impl<K: ApiObject> Informer<K> {
         known.is_some_and(|known| known.resource_version() == object.resource_version())
     }
 
-    fn apply(&self, key: &ObjectKey, object: K, document: &Document, caching: Caching) {
-        let handlers = self.0.handlers.lock();
+    fn apply(
+        &self,
+        key: &ObjectKey,
+        object: K,
+        document: &Document,
+        caching: Caching,
+        handlers: &[Handler<K>],
+    ) {
         let new = Arc::new(object);
         let source = Source { encoding: document.encoding(), owner: new.controller_uid(), caching };
         let change = match self.0.store.insert(key, new.clone(), &source) {
             None => Change::Added(new),
             Some(old) => Change::Updated { old, new },
         };
-        self.dispatch(&change, &handlers);
+        self.dispatch(&change, handlers);
     }
 
     fn delete(&self, key: &ObjectKey, last: Option<K>) {
-        let handlers = self.0.handlers.lock();
+        let handlers = self.handlers();
         if let Some(old) = self.0.store.remove(key) {
             self.dispatch(&Change::Deleted(last.map_or(old, Arc::new)), &handlers);
         }
@@ -195,12 +209,13 @@ async fn run(
 ) {
     let mut expiry = tokio::time::interval(EXPIRY_PERIOD);
     expiry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut slice = crate::TimeSlice::start();
     loop {
         // A page of a list has hundreds of objects to decode, and no other point at which the task yields.
         tokio::task::coop::consume_budget().await;
         // `ListWatch::next` is cancel safe, but would start a slow request again after every tick.
         let event = {
-            let mut next = std::pin::pin!(watch.next());
+            let mut next = std::pin::pin!(slice.next(watch.next()));
             loop {
                 tokio::select! {
                     () = shutdown.cancelled() => return,
@@ -246,23 +261,24 @@ impl<K: ApiObject> Sink for Reflect<K> {
                 if !self.informer.knows(&key, &object) {
                     // Most objects of a long list are not read again soon, and freeing them at once is faster.
                     let caching = if self.is_large() { Caching::Skip } else { Caching::Keep };
-                    self.informer.apply(&key, object, document, caching);
+                    self.informer.apply(&key, object, document, caching, &self.informer.handlers());
                 }
                 self.listed.insert(key);
             }
             Event::Complete => {
                 let listed = std::mem::take(&mut self.listed);
-                for key in self.informer.0.store.keys() {
-                    if !listed.contains(&key) {
-                        self.informer.delete(&key, None);
-                    }
-                }
+                let store = &self.informer.0.store;
+                isopod_files::blocking::pass(store.len(), || {
+                    let missing = store.keys().into_iter().filter(move |key| !listed.contains(key));
+                    missing.for_each(|key| self.informer.delete(&key, None));
+                });
                 self.informer.0.synced.send_replace(true);
             }
             Event::Changed(document) => {
                 let object: K = document.decode()?;
+                let handlers = self.informer.handlers();
                 self.informer.0.position.advance(object.resource_version().parse().ok(), || {
-                    self.informer.apply(&ObjectKey::of(&object), object, document, Caching::Keep);
+                    self.informer.apply(&ObjectKey::of(&object), object, document, Caching::Keep, &handlers);
                 });
             }
             Event::Deleted(document) => {

@@ -16,6 +16,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use isopod_api::kind::ApiObject;
+use isopod_files::blocking;
 use parking_lot::RwLock;
 
 use self::slot::{Codec, Slot};
@@ -58,6 +59,8 @@ impl NewIndex {
 struct Index {
     values: IndexFn,
     keys: HashMap<String, HashSet<ObjectKey>>,
+    /// Whether it has the objects that were in the store before it.
+    is_filled: bool,
 }
 
 impl Index {
@@ -132,35 +135,44 @@ impl ErasedStore {
     /// Decodes the selected objects after releasing the lock, so that a large read does not hold up the informer.
     fn select(&self, select: &dyn Fn(&Content) -> Vec<Slot>) -> Vec<Object> {
         let slots = select(&self.content.read());
-        self.codec.objects(slots).collect()
+        blocking::pass(slots.len(), || self.codec.objects(slots).collect())
     }
 
     fn for_each(&self, each: &mut dyn FnMut(Object)) {
         let slots = self.content.read().list();
-        self.codec.objects(slots).for_each(each);
+        blocking::pass(slots.len(), || self.codec.objects(slots).for_each(each));
     }
 
-    fn replay(&self, each: &mut dyn FnMut(Object)) {
-        let slots = self.content.read().list();
-        slots.into_iter().for_each(|slot| each(self.codec.object(slot, Caching::Skip)));
-    }
-
-    fn add_indexes(&self, indexes: Vec<NewIndex>) {
-        let mut content = self.content.write();
-        let mut new = BTreeMap::new();
-        for NewIndex { name, values } in
-            indexes.into_iter().filter(|index| !content.indexes.contains_key(&index.name))
-        {
-            new.entry(name).or_insert(Index { values, keys: HashMap::new() });
-        }
-        if new.is_empty() {
+    fn replay(&self, mut each: Option<&mut dyn FnMut(Object)>) {
+        let content = self.content.read();
+        let unfilled = content.indexes.iter().filter(|(_, index)| !index.is_filled);
+        let unfilled: Vec<String> = unfilled.map(|(name, _)| name.clone()).collect();
+        if unfilled.is_empty() && each.is_none() {
             return;
         }
-        for (key, slot) in &content.objects {
-            let object = self.codec.object(slot.clone(), Caching::Skip);
-            new.values_mut().for_each(|index| index.refile(key, None, Some(&object)));
+        let slots: Vec<_> = content.objects.iter().map(|(key, slot)| (key.clone(), slot.clone())).collect();
+        drop(content);
+        let update = |change: &dyn Fn(&mut Index)| {
+            let indexes = &mut self.content.write().indexes;
+            unfilled.iter().for_each(|name| change(indexes.get_mut(name).expect("no index is removed")));
+        };
+        blocking::pass(slots.len(), || {
+            for (key, slot) in slots {
+                let object = self.codec.object(slot, Caching::Skip);
+                update(&|index| index.refile(&key, None, Some(&object)));
+                if let Some(each) = &mut each {
+                    each(object);
+                }
+            }
+        });
+        update(&|index| index.is_filled = true);
+    }
+
+    fn declare_indexes(&self, indexes: Vec<NewIndex>) {
+        let mut content = self.content.write();
+        for NewIndex { name, values } in indexes {
+            content.indexes.entry(name).or_insert(Index { values, keys: HashMap::new(), is_filled: false });
         }
-        content.indexes.append(&mut new);
     }
 
     fn insert(&self, key: &ObjectKey, object: Object, source: &Source<'_>) -> Option<Object> {
@@ -274,19 +286,24 @@ impl<K: Send + Sync + 'static> Store<K> {
         }
     }
 
-    /// Like [`Store::for_each`], for a pass that is not repeated: no decoded object is cached.
-    pub(crate) fn replay(&self, mut each: impl FnMut(Arc<K>)) {
-        self.erased.replay(&mut |object| each(typed(object)));
+    /// Fills the declared indexes and calls `each` in one pass, which caches no decoded object. The caller keeps the
+    /// store from changing meanwhile.
+    pub(crate) fn replay(&self, each: Option<impl Fn(Arc<K>)>) {
+        match each {
+            Some(each) => self.erased.replay(Some(&mut |object| each(typed(object)))),
+            None => self.erased.replay(None),
+        }
     }
 
     #[cfg(test)]
     pub(crate) fn add_index(&self, name: &str, values: impl Fn(&K) -> Vec<String> + Send + Sync + 'static) {
-        self.add_indexes(vec![NewIndex::new(name, values)]);
+        self.declare_indexes(vec![NewIndex::new(name, values)]);
+        self.erased.replay(None);
     }
 
-    /// Adds indexes in one pass, except those whose name is taken. They must be for `K`.
-    pub(crate) fn add_indexes(&self, indexes: Vec<NewIndex>) {
-        self.erased.add_indexes(indexes);
+    /// Adds empty indexes for [`Store::replay`] to fill, except those whose name is taken. They must be for `K`.
+    pub(crate) fn declare_indexes(&self, indexes: Vec<NewIndex>) {
+        self.erased.declare_indexes(indexes);
     }
 
     /// Inserts an object and returns the one it replaces.

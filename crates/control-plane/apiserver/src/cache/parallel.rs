@@ -14,12 +14,7 @@ static THREADS: LazyLock<usize> =
 
 /// Applies `work` to all items, and keeps their order. Blocks the calling task, which takes a share.
 pub(super) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    off_worker(items.len(), || map_on(*THREADS, items, work))
-}
-
-/// Runs a pass over `items` objects, while another thread runs the other tasks if they are many.
-pub(super) fn off_worker<R>(items: usize, pass: impl FnOnce() -> R) -> R {
-    if items < ITEMS_PER_THREAD_MIN { pass() } else { isopod_files::blocking::run(pass) }
+    isopod_files::blocking::pass(items.len(), || map_on(*THREADS, items, work))
 }
 
 fn map_on<T: Sync, R: Send>(threads_max: usize, items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {

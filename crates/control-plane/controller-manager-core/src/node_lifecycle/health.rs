@@ -157,6 +157,16 @@ impl Monitor {
         plans
     }
 
+    /// About how many nodes the next pass reads with all of their pods.
+    pub fn troubled(&self, summaries: &[Arc<NodeSummary>], now: Timestamp) -> usize {
+        let is_troubled = |node: &&Arc<NodeSummary>| match self.nodes.get(&node.name) {
+            Some(health) if health.is_marked => false,
+            Some(health) if now.duration_since(health.seen) > self.settings.grace => true,
+            _ => node.is_ready != Some(true),
+        };
+        summaries.iter().filter(is_troubled).count()
+    }
+
     /// The zones as of the last pass.
     pub fn zones(&self) -> &ZoneCounts {
         &self.counts

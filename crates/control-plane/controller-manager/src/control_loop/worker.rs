@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use isopod_api::Value;
 use isopod_backoff::Exponential;
-use isopod_client::{Expectations, ObjectKey, WorkQueue};
+use isopod_client::{Expectations, ObjectKey, TimeSlice, WorkQueue};
 use isopod_controller_manager_core::plan::{ApiError, Plan, Resource, Write};
 use parking_lot::Mutex;
 use tracing::{debug, error};
@@ -81,7 +81,9 @@ pub(super) struct Worker {
 
 impl Worker {
     pub(super) async fn run(self: Arc<Self>) {
-        while let Some(key) = self.queue.get().await {
+        // A new leader's queues have all keys, and a pass that writes nothing does not wait.
+        let mut slice = TimeSlice::start();
+        while let Some(key) = slice.next(self.queue.get()).await {
             let share = self.shares.as_ref().map(|shares| shares.begin(&key));
             if matches!(share, Some(None)) {
                 self.queue.done(&key);

@@ -16,7 +16,7 @@ use isopod_controller_manager_core::node_ttl::CacheTtl;
 use isopod_controller_manager_core::plan::{Plan, Target};
 use isopod_controller_manager_core::pods as podview;
 use jiff::Timestamp;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 
 use super::{BY_NODE, index_pods_by_node};
 use crate::Config;
@@ -33,6 +33,8 @@ const ACCOUNT: &str = "node-controller";
 const LEASES: &str = "kube-node-lease";
 /// The most nodes that the monitor updates concurrently.
 const NODES_IN_FLIGHT: usize = 16;
+/// A typical number, to estimate the work of a pass.
+const PODS_PER_NODE: usize = 30;
 
 fn allocator(config: &Config) -> Allocator {
     let clusters: Vec<(Range, u8)> = config
@@ -116,7 +118,9 @@ pub(crate) fn register_lifecycle(context: &Context) -> Option<Running> {
         Some(node) => taints::reconcile(&node, clock.now()),
         None => Plan::nothing(),
     });
-    let monitor = monitor(context.clone());
+    index_pods_by_node(&context.informers.get());
+    let (renewals, arrivals) = (context.projection(Renewals::update), context.projection(Arrivals::update));
+    let monitor = monitor(context.clone(), NodeSummaries::of(context), renewals, arrivals);
     Some(Box::pin(async move {
         tokio::join!(taints, monitor);
     }))
@@ -150,13 +154,15 @@ impl Arrivals {
     }
 }
 
-async fn monitor(context: Context) {
+async fn monitor(
+    context: Context,
+    summaries: NodeSummaries,
+    renewals: Arc<RwLock<Renewals>>,
+    arrivals: Arc<RwLock<Arrivals>>,
+) {
     let nodes = context.informers.get::<Node>();
     let pods = context.informers.get::<Pod>();
     let leases = context.informers.get::<Lease>();
-    index_pods_by_node(&pods);
-    let summaries = NodeSummaries::of(&context);
-    let (renewals, arrivals) = (context.projection(Renewals::update), context.projection(Arrivals::update));
     let synced = async {
         tokio::join!(nodes.wait_synced(), pods.wait_synced(), leases.wait_synced());
     };
@@ -190,11 +196,10 @@ async fn monitor(context: Context) {
             let node = |name: &str| nodes.find("", name);
             let renewed = |name: &str| renewals.read().0.get(name).copied();
             let on_node = |name: &str| pods.by_index(BY_NODE, name);
-            state.pass(
-                &summaries.list(),
-                &Sources { node: &node, renewed: &renewed, pods: &on_node },
-                context.now(),
-            )
+            let (summaries, sources) =
+                (summaries.list(), Sources { node: &node, renewed: &renewed, pods: &on_node });
+            let objects = state.troubled(&summaries, context.now()) * PODS_PER_NODE;
+            isopod_files::blocking::pass(objects, || state.pass(&summaries, &sources, context.now()))
         };
         gauges.set(state.zones());
         for batch in chunks(plans, NODES_IN_FLIGHT) {

@@ -1,5 +1,6 @@
 //! Runs the pod garbage collector, which looks at its candidates every 20 seconds.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{FutureExt, StreamExt, stream};
@@ -7,6 +8,7 @@ use isopod_api::view::core::{Node, Pod};
 use isopod_client::ObjectKey;
 use isopod_controller_manager_core::plan::{Plan, Resource, Target};
 use isopod_controller_manager_core::pod_gc::{Candidates, MissingNodes, View, orphaned, pass};
+use parking_lot::RwLock;
 
 use super::{BY_NODE, index_pods_by_node};
 use crate::context::Context;
@@ -20,22 +22,15 @@ const PERIOD: Duration = Duration::from_secs(20);
 const PODS_IN_FLIGHT: usize = 16;
 
 pub(crate) fn register(context: &Context) -> Option<Running> {
-    let context = context.clone();
-    Some(Box::pin(async move {
-        let shutdown = context.shutdown.clone();
-        tokio::select! {
-            () = shutdown.cancelled() => {}
-            () = run(context) => {}
-        }
-    }))
+    index_pods_by_node(&context.informers.get());
+    let run = run(context.clone(), context.projection(Candidates::update), NodeSummaries::of(context));
+    Some(context.shutdown.clone().run_until_cancelled_owned(run).map(drop).boxed())
 }
 
-async fn run(context: Context) {
+async fn run(context: Context, candidates: Arc<RwLock<Candidates>>, summaries: NodeSummaries) {
     let executor = Executor::new(context.client("pod-garbage-collector"), "pod-garbage-collector");
     let pods = context.informers.get::<Pod>();
     let nodes = context.informers.get::<Node>();
-    index_pods_by_node(&pods);
-    let (candidates, summaries) = (context.projection(Candidates::update), NodeSummaries::of(&context));
     tokio::join!(pods.wait_synced(), nodes.wait_synced());
     let pods = pods.store();
     let mut missing = MissingNodes::default();
@@ -52,9 +47,11 @@ async fn run(context: Context) {
                 keys.iter().filter_map(|key| pods.get(&ObjectKey::from(key.as_str()))).collect()
             };
             let node = |name: &str| summaries.get(name);
-            let view =
-                View { surplus: read(surplus), terminating: read(terminating), used_nodes, node: &node };
-            pass(view, &mut missing, context.now())
+            isopod_files::blocking::pass(surplus.len() + terminating.len(), || {
+                let view =
+                    View { surplus: read(surplus), terminating: read(terminating), used_nodes, node: &node };
+                pass(view, &mut missing, context.now())
+            })
         };
         run_all(&executor, found.plans).await;
         for name in found.suspects {

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | a task that uses files between its awaits | [`spawn`], [`future`] | that task, on a thread of a small pool |
 //! | a few rare calls, or a long computation | [`run`] | the calling task, while another thread replaces its worker |
+//! | a pass over API objects, which may be many | [`pass`] | as with [`run`], if they are many |
 //! | an optional check on the path of requests | [`Check`] | nobody, after [`CHECK_TIME_MAX`] |
 //!
 //! Frequent use of [`run`] costs memory, since every thread that has been a worker keeps a heap of a worker's size. A lock that
@@ -31,7 +32,11 @@ use tokio::task::JoinHandle;
 /// How long a worker waits for a [`Check`], once per stall.
 pub const CHECK_TIME_MAX: Duration = Duration::from_millis(100);
 
+/// Decoding this many API objects takes about 10 ms.
+const LONG_PASS_OBJECTS: usize = 500;
+
 thread_local! {
+    static REPLACEMENTS: Cell<u64> = const { Cell::new(0) };
     /// Whether the thread is inside [`run`].
     static MAY_BLOCK: Cell<bool> = const { Cell::new(false) };
 }
@@ -54,6 +59,17 @@ pub fn run<T>(work: impl FnOnce() -> T) -> T {
     result.expect("the work has run")
 }
 
+/// Calls `work`, which decodes or judges this many objects, through [`run`] if that takes long.
+pub fn pass<T>(objects: usize, work: impl FnOnce() -> T) -> T {
+    if objects < LONG_PASS_OBJECTS { work() } else { run(work) }
+}
+
+/// How often [`run`] has had another thread replace the calling thread as a worker.
+#[must_use]
+pub fn replacements() -> u64 {
+    REPLACEMENTS.get()
+}
+
 /// Not generic, so that tokio's code is compiled once.
 fn run_erased(work: &mut dyn FnMut()) {
     struct Reset;
@@ -66,6 +82,7 @@ fn run_erased(work: &mut dyn FnMut()) {
         return work();
     }
     MAY_BLOCK.set(true);
+    REPLACEMENTS.set(REPLACEMENTS.get() + 1);
     let _reset = Reset;
     #[allow(clippy::disallowed_methods, reason = "this is the wrapper")]
     tokio::task::block_in_place(work);

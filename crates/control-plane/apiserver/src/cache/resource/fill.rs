@@ -9,7 +9,7 @@ use super::index::Index;
 use super::{Cache, Phase, Read, Snapshot};
 use crate::cache::converting::PendingChanges;
 use crate::cache::ordered::Ordered;
-use crate::cache::{parallel, reinitializing};
+use crate::cache::reinitializing;
 use crate::limits;
 
 impl Cache {
@@ -106,7 +106,7 @@ impl Cache {
         }
         let objects = Ordered::from_sorted(entries);
         Ok(Snapshot {
-            index: parallel::off_worker(objects.len(), || {
+            index: isopod_files::blocking::pass(objects.len(), || {
                 Index::new(self.spec.index, &self.spec.form, &objects)
             }),
             objects,
