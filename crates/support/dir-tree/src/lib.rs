@@ -11,6 +11,7 @@
 pub mod copy;
 mod files;
 mod held;
+mod lookup;
 mod quota;
 mod regular;
 mod remove;
@@ -25,6 +26,7 @@ use rustix::io::{Errno, Result};
 
 pub use files::for_each_file;
 pub use held::{Usage, held, held_if, is_directory};
+pub use lookup::open_confined;
 pub use quota::limit;
 pub use regular::{open_regular, reopen_regular};
 pub use remove::{remove, remove_at};
