@@ -1,4 +1,4 @@
-# What people run: up, down, check, test, test-all, bench, docs, release. CONTRIBUTING.md describes the others.
+# What people run: up, down, check, test, test-all, bench, docs, release. docs/test-suites.md has the others.
 CARGO ?= cargo
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
 BIN := $(or $(CARGO_TARGET_DIR),target)/$(TARGET)/release/isopod
@@ -80,7 +80,7 @@ pgo-profile:
 	@scripts/pgo-profile $(or $(CARGO_TARGET_DIR),target)/isopod-pgo-amd64.tar.gz
 
 # RELEASE_URL is the address at which the files will be published, and PGO_PROFILE the result of `make pgo-profile`; see
-# CONTRIBUTING.md.
+# docs/releasing.md.
 release:
 	@scripts/install-deps release
 	@for arch in $(ARCHITECTURES); do scripts/stage "build for $$arch" scripts/build-dist $$arch || exit; done

@@ -1,4 +1,4 @@
-# Runs for every change and for a release; see "Continuous integration" in CONTRIBUTING.md.
+# Runs for every change and for a release; see "Continuous integration" in docs/test-suites.md.
 name: CI
 
 on:

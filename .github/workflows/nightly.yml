@@ -1,4 +1,4 @@
-# The tests that take too long for every change; see "Continuous integration" in CONTRIBUTING.md.
+# The tests that take too long for every change; see "Continuous integration" in docs/test-suites.md.
 name: Nightly
 
 on:

@@ -43,6 +43,7 @@ fn with_keys(template: &str) -> Result<String, Box<dyn Error>> {
     Ok(text)
 }
 
+#[allow(clippy::disallowed_methods, reason = "Cargo's variables")]
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=files");
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("files");

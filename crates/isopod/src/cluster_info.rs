@@ -10,8 +10,8 @@ use base64::engine::general_purpose::STANDARD;
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::core::ConfigMap;
 use isopod_api::view::discovery::EndpointSlice;
-use isopod_client::Api;
 use isopod_client::Watch;
+use isopod_client::{Api, Client};
 use kube::api::PostParams;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -43,7 +43,7 @@ pub(crate) struct ClusterInfo {
 
 impl ClusterInfo {
     /// Writes the ConfigMap, and does so again whenever it is of no use, until `stop`.
-    pub(crate) async fn publish(self, client: kube::Client, stop: CancellationToken) {
+    pub(crate) async fn publish(self, client: Client, stop: CancellationToken) {
         let maps: Api<ConfigMap> = Api::namespaced(client.clone(), NAMESPACE);
         let text = kubeconfig(self.server, &self.ca_pem);
         let published = async {
@@ -58,7 +58,7 @@ impl ClusterInfo {
         stop.run_until_cancelled(published).await;
     }
 
-    async fn until_outdated(&self, client: &kube::Client) {
+    async fn until_outdated(&self, client: &Client) {
         let mut maps = Watch::<ConfigMap>::object(client.clone(), Some(NAMESPACE), NAME);
         let mut slices = Watch::<EndpointSlice>::object(client.clone(), Some("default"), "kubernetes");
         let (mut map, mut servers) = (None, None);

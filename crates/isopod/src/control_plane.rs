@@ -22,7 +22,7 @@ use isopod_apiserver::ApiServer;
 use isopod_apiserver::authn::ServiceAccountTokens;
 use isopod_apiserver::registry::encryption;
 use isopod_cli::tls_files::etcd_client;
-use isopod_client::{Clock, Informers, SystemClock};
+use isopod_client::{Client, Clock, Informers, SystemClock};
 use isopod_controller_manager::OwnerGraph;
 use isopod_etcd::Engine;
 use isopod_installation::admin;
@@ -459,19 +459,19 @@ impl ControlPlane {
     }
 
     /// A client with the identity of a node's kubelet.
-    pub(crate) fn kubelet_client(&self, node: &str) -> kube::Client {
+    pub(crate) fn kubelet_client(&self, node: &str) -> Client {
         self.clients.of(UserInfo::authenticated(format!("system:node:{node}"), &[GROUP_NODES]))
     }
     /// A client in `system:masters`, for the server's own tasks. It reaches only this server.
-    pub(crate) fn admin_client(&self) -> kube::Client {
+    pub(crate) fn admin_client(&self) -> Client {
         self.api.in_process(UserInfo::authenticated("isopod:server", &[GROUP_MASTERS]))
     }
     /// A client with a component's identity, such as `system:kube-proxy`.
-    pub(crate) fn client(&self, user: &str) -> kube::Client {
+    pub(crate) fn client(&self, user: &str) -> Client {
         self.clients.of(component(user))
     }
     /// As [`ControlPlane::client`], for a component that carries traffic.
-    pub(crate) fn traffic_client(&self, user: &str) -> kube::Client {
+    pub(crate) fn traffic_client(&self, user: &str) -> Client {
         self.clients.possibly_stale(component(user))
     }
 

@@ -5,6 +5,8 @@
 //! test. `isopod_files::blocking` has the remedies. Build with `ISOPOD_KEEP_SYMBOLS=1` to see the callers.
 //!
 //! System calls that bypass the C library, as those of rustix do, are not seen.
+//!
+//! A standalone etcd, which lends a worker to a single writer, and the thread of the alerts are exempt.
 #![allow(unsafe_code, reason = "wraps functions of the C library")]
 
 use nix::libc::{AT_FDCWD, LOCK_NB, LOCK_UN};

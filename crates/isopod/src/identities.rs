@@ -2,7 +2,7 @@
 
 use isopod_api::identity::UserInfo;
 use isopod_apiserver::ApiServer;
-use isopod_client::Fallback;
+use isopod_client::{Client, Fallback};
 use std::sync::Arc;
 use tokio_util::sync::CancellationToken;
 
@@ -30,16 +30,16 @@ impl NodeClients {
     }
 
     /// A client whose reads are current. A kubelet would otherwise start pods that run elsewhere by now.
-    pub(crate) fn of(&self, user: UserInfo) -> kube::Client {
+    pub(crate) fn of(&self, user: UserInfo) -> Client {
         self.client(user, self.joined.clone())
     }
 
     /// A client for what carries traffic, to which this server's last known state is better than none.
-    pub(crate) fn possibly_stale(&self, user: UserInfo) -> kube::Client {
+    pub(crate) fn possibly_stale(&self, user: UserInfo) -> Client {
         self.client(user, None)
     }
 
-    fn client(&self, user: UserInfo, opened: Option<CancellationToken>) -> kube::Client {
+    fn client(&self, user: UserInfo, opened: Option<CancellationToken>) -> Client {
         match &self.fallback {
             Some(fallback) => fallback.client(
                 isopod_apiserver::net::in_process::Service::new(self.api.clone()),

@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::control_plane::ControlPlane;
 use anyhow::{Context, Result};
 use isopod_client::SystemClock;
-use isopod_component_server::{Delegated, Memory};
+use isopod_component_server::{CacheDurations, Delegated};
 use isopod_connections::handover::{Owner, Registration};
 use isopod_membership::ImageSettings;
 use isopod_pki::tls::{self, ServingCertificate};
@@ -92,7 +92,10 @@ pub(crate) fn start(
             let options = config.flags.api.tls.options()?;
             let tls =
                 tls::server_config_with(certificate, &tls::Clients::Anonymous, &["http/1.1"], &options)?;
-            Clients::Tokens(tls, Arc::new(Delegated::new(plane.admin_client(), None, Memory::default())))
+            Clients::Tokens(
+                tls,
+                Arc::new(Delegated::new(plane.admin_client(), None, CacheDurations::default())),
+            )
         }
         _ => config.flags.registry_host.map_or(Clients::Loopback, Clients::Host),
     };

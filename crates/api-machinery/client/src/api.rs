@@ -6,16 +6,17 @@
 use std::marker::PhantomData;
 
 use isopod_api::Value;
-use isopod_api::kind::{ApiObject, Kind};
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::names::url_segment;
 use isopod_api::view::authentication::TokenRequest;
 use isopod_api::view::core::ServiceAccount;
 use isopod_api::view::meta::{ListMeta, PartialObjectMetadata};
 use kube::api::{DeleteParams, GetParams, ListParams, Patch, PatchParams, PostParams};
 use kube::core::{ApiResource, Request};
-use kube::{Client, Error, Result};
+use kube::{Error, Result};
 use serde::{Deserialize, Serialize};
 
+use crate::Client;
 use crate::api_error::has_code;
 use crate::list_watch::read;
 use crate::write::{self, Reply};
@@ -55,9 +56,8 @@ pub(crate) fn collection_path(api_version: &str, plural: &str, namespace: Option
 }
 
 /// The path of a kind's collection, in one namespace or in all.
-pub(crate) fn path_of<K: Kind>(namespace: Option<&str>) -> String {
-    let resource = K::resource();
-    collection_path(&resource.api_version, &resource.plural, namespace)
+pub(crate) fn path_of<K: BuiltInKind>(namespace: Option<&str>) -> String {
+    collection_path(K::GROUP_VERSION, K::PLURAL, namespace)
 }
 
 /// Sends a request, and returns the body of the response. It is the same code for all kinds.
@@ -121,7 +121,7 @@ impl<K> Api<K> {
     }
 }
 
-impl<K: Kind> Api<K> {
+impl<K: BuiltInKind> Api<K> {
     /// A cluster-scoped resource, or a namespaced one in all namespaces.
     pub fn all(client: Client) -> Self {
         Self::at(client, path_of::<K>(None))
@@ -138,29 +138,13 @@ impl<K: ApiObject> Api<K> {
         read(&send(&self.client, request).await?).map_err(Error::SerdeError)
     }
 
-    /// Sends a write whose body is `object`.
-    async fn written(&self, request: Built, object: &K) -> Result<K>
-    where
-        K: Serialize,
-    {
-        let mut request = request.map_err(Error::BuildRequest)?;
-        let shared = object.as_shared().cloned();
-        if shared.is_none() {
-            *request.body_mut() = body(object)?;
+    /// Sends a write whose body may be `object`, and returns the object as the write has left it.
+    async fn result(&self, request: Built, object: Option<&K>) -> Result<K> {
+        let object = object.map(|object| object.json().clone());
+        match write::send(&self.client, request.map_err(Error::BuildRequest)?, object).await? {
+            Reply::Shared(value) => Ok(K::from_json(value)),
+            Reply::Text(text) => read(&text).map_err(Error::SerdeError),
         }
-        self.result(Ok(request), shared).await
-    }
-
-    /// Sends a write, and returns the object as the write has left it.
-    async fn result(&self, request: Built, shared: Option<Value>) -> Result<K> {
-        if !K::IS_VIEW {
-            return self.object(request).await;
-        }
-        match write::send(&self.client, request.map_err(Error::BuildRequest)?, shared).await? {
-            Reply::Shared(value) => K::from_shared(&value).map_or_else(|| read(&value.to_string()), Ok),
-            Reply::Text(text) => read(&text),
-        }
-        .map_err(Error::SerdeError)
     }
 
     /// Gets an object.
@@ -197,11 +181,8 @@ impl<K: ApiObject> Api<K> {
     }
 
     /// Creates an object.
-    pub async fn create(&self, params: &PostParams, object: &K) -> Result<K>
-    where
-        K: Serialize,
-    {
-        self.written(self.collection.create(params, Vec::new()), object).await
+    pub async fn create(&self, params: &PostParams, object: &K) -> Result<K> {
+        self.result(self.collection.create(params, Vec::new()), Some(object)).await
     }
 
     /// Posts to a subresource, such as `eviction`, and returns the response.
@@ -230,21 +211,15 @@ impl<K: ApiObject> Api<K> {
     }
 
     /// Replaces an object.
-    pub async fn replace(&self, name: &str, params: &PostParams, object: &K) -> Result<K>
-    where
-        K: Serialize,
-    {
-        self.written(self.collection.replace(&url_segment(name), params, Vec::new()), object).await
+    pub async fn replace(&self, name: &str, params: &PostParams, object: &K) -> Result<K> {
+        self.result(self.collection.replace(&url_segment(name), params, Vec::new()), Some(object)).await
     }
 
     /// Replaces an object's status.
-    pub async fn replace_status(&self, name: &str, params: &PostParams, object: &K) -> Result<K>
-    where
-        K: Serialize,
-    {
-        self.written(
+    pub async fn replace_status(&self, name: &str, params: &PostParams, object: &K) -> Result<K> {
+        self.result(
             self.collection.replace_subresource("status", &url_segment(name), params, Vec::new()),
-            object,
+            Some(object),
         )
         .await
     }

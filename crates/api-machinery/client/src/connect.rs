@@ -68,7 +68,7 @@ pub enum ConnectError {
 ///
 /// # Errors
 /// When the file is unreadable, incomplete or its credentials are unusable.
-pub fn from_kubeconfig(path: &Path) -> BoxFuture<'_, Result<kube::Client, ConnectError>> {
+pub fn from_kubeconfig(path: &Path) -> BoxFuture<'_, Result<crate::Client, ConnectError>> {
     from_kubeconfig_as(path, Component::Command)
 }
 
@@ -80,7 +80,7 @@ pub fn from_kubeconfig(path: &Path) -> BoxFuture<'_, Result<kube::Client, Connec
 pub fn from_kubeconfig_as(
     path: &Path,
     component: Component,
-) -> BoxFuture<'_, Result<kube::Client, ConnectError>> {
+) -> BoxFuture<'_, Result<crate::Client, ConnectError>> {
     from_kubeconfig_at(path, None, component)
 }
 
@@ -113,7 +113,7 @@ pub fn from_kubeconfig_at<'a>(
     path: &'a Path,
     server: Option<&'a str>,
     component: Component,
-) -> BoxFuture<'a, Result<kube::Client, ConnectError>> {
+) -> BoxFuture<'a, Result<crate::Client, ConnectError>> {
     Box::pin(async move {
         let tls = if component == Component::Command { None } else { KubeconfigTls::of(path) };
         let mut config = load_kubeconfig(path, server).await?;
@@ -131,13 +131,13 @@ pub fn from_kubeconfig_at<'a>(
 ///
 /// # Errors
 /// When the credentials or CA certificates are invalid.
-pub fn from_config(config: kube::Config) -> Result<kube::Client, ConnectError> {
+pub fn from_config(config: kube::Config) -> Result<crate::Client, ConnectError> {
     let (url, target) = (config.cluster_url.clone(), user_agent::target(&config));
     let builder = transport::builder(&config)
         .map_err(|source| ConnectError::Client { url: url.to_string(), source: Box::new(source) })?;
-    let Some(target) = target else { return Ok(builder.build()) };
+    let Some(target) = target else { return Ok(builder.build().into()) };
     let measure = tower::layer::layer_fn(|service| Measured { service, target, host: host(&url).into() });
-    Ok(builder.with_layer(&measure).build())
+    Ok(builder.with_layer(&measure).build().into())
 }
 
 /// A client that trusts `ca_pem` and presents the given certificate. Must be called within a tokio runtime.
@@ -149,7 +149,7 @@ pub fn from_tls(
     ca_pem: &str,
     cert_pem: &str,
     key_pem: &str,
-) -> Result<kube::Client, ConnectError> {
+) -> Result<crate::Client, ConnectError> {
     let bad_url = || ConnectError::Url { url: url.to_owned() };
     let mut config = kube::Config::new(url.parse().map_err(|_| bad_url())?);
     config.root_cert = Some(ca_certificates(ca_pem)?);
@@ -162,8 +162,8 @@ pub fn from_tls(
 ///
 /// # Errors
 /// When the credentials or CA certificates are invalid.
-pub fn unmeasured(config: &kube::Config) -> Result<kube::Client, Box<kube::Error>> {
-    Ok(transport::builder(config)?.build())
+pub fn unmeasured(config: &kube::Config) -> Result<crate::Client, Box<kube::Error>> {
+    Ok(transport::builder(config)?.build().into())
 }
 
 /// The certificates of a bundle, in DER.

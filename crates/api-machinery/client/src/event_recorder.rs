@@ -93,7 +93,7 @@ pub struct EventRecorder {
 impl EventRecorder {
     /// A recorder for `component` (for instance `kubelet`) on `host` (empty where upstream leaves it so). Must be
     /// called within a tokio runtime; its task ends with the last clone.
-    pub fn new(client: kube::Client, component: &str, host: &str) -> Self {
+    pub fn new(client: crate::Client, component: &str, host: &str) -> Self {
         let (wake, woken) = mpsc::channel(1);
         let backlog = Arc::new(Mutex::new(Backlog::default()));
         let source = Source { component: component.to_owned(), host: host.to_owned() };
@@ -248,7 +248,7 @@ struct CompletedWrite {
 
 /// Writes events concurrently. Invariant: writes to one Event are sequential and in order.
 struct Writer {
-    client: kube::Client,
+    client: crate::Client,
     correlator: Correlator,
     flights: FuturesUnordered<BoxFuture<'static, CompletedWrite>>,
     /// The Events being written, by name, each with its next pending state. Only the newest is kept, since it
@@ -259,7 +259,7 @@ struct Writer {
 }
 
 async fn write_events(
-    client: kube::Client,
+    client: crate::Client,
     source: Source,
     backlog: Arc<Mutex<Backlog>>,
     mut woken: mpsc::Receiver<()>,
@@ -361,7 +361,7 @@ impl Writer {
 
 /// Sends a write, with retries. The response body is ignored.
 async fn send(
-    client: &kube::Client,
+    client: &crate::Client,
     event: &Event,
     request: impl Fn(&Request) -> Result<http::Request<Vec<u8>>, kube::core::request::Error>,
 ) -> Result<(), kube::Error> {
@@ -373,7 +373,7 @@ async fn send(
     .await
 }
 
-async fn create(client: &kube::Client, event: &Event) {
+async fn create(client: &crate::Client, event: &Event) {
     let write = |events: &Request| {
         let body = serde_json::to_vec(event).map_err(kube::core::request::Error::SerializeBody)?;
         events.create(&PostParams::default(), body)
@@ -384,7 +384,7 @@ async fn create(client: &kube::Client, event: &Event) {
 }
 
 /// Increments an Event's count. Returns the replacement if the Event no longer existed.
-async fn update(client: &kube::Client, mut event: Event) -> Option<Event> {
+async fn update(client: &crate::Client, mut event: Event) -> Option<Event> {
     let name = event.metadata().name();
     let patch = Patch::Merge(isopod_api::json!({
         "count": event.count(),
@@ -439,7 +439,7 @@ mod tests {
     type Requests = (usize, usize, Vec<(http::Method, i64)>);
 
     /// A slow API server.
-    fn slow_server(seen: &Arc<Mutex<Requests>>) -> kube::Client {
+    fn slow_server(seen: &Arc<Mutex<Requests>>) -> crate::Client {
         let seen = seen.clone();
         let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
             let seen = seen.clone();

@@ -36,7 +36,7 @@ impl Fallback {
     }
 
     /// As [`sharing`], with this switch. Local requests wait until `opened`, if any, is cancelled.
-    pub fn client<S, B>(&self, local: S, user: UserInfo, opened: Option<CancellationToken>) -> kube::Client
+    pub fn client<S, B>(&self, local: S, user: UserInfo, opened: Option<CancellationToken>) -> crate::Client
     where
         S: Service<Request<Body>, Response = Response<B>> + Clone + Send + 'static,
         S::Future: Send + 'static,

@@ -27,7 +27,7 @@ impl InProcessIdentity {
 }
 
 /// A client that sends requests to `service` as `user`. Must be called within a tokio runtime.
-pub fn in_process<S, B>(service: S, user: UserInfo) -> kube::Client
+pub fn in_process<S, B>(service: S, user: UserInfo) -> crate::Client
 where
     S: Service<Request<Body>, Response = Response<B>> + Send + 'static,
     S::Future: Send + 'static,
@@ -37,15 +37,11 @@ where
 {
     let target = target(&user.name);
     let service = IdentityService { service, identity: InProcessIdentity(Arc::new(user)) };
-    kube::Client::new(Measured { service, target, host: "in-process".into() }, "default")
+    crate::Client::new(Measured { service, target, host: "in-process".into() }, "default")
 }
 
-/// Marks the clients of [`sharing`]. A [`kube::Client`] has no other place for a mark, and no certificate or token
-/// expires at this nanosecond. A client that wraps a marked one is not marked, so its layers see every body as text.
-const NEVER_EXPIRES: Option<jiff::Timestamp> = Some(jiff::Timestamp::MAX);
-
 /// As [`in_process`], for a service that accepts a [`RequestObject`](isopod_api::shared::RequestObject) as a body.
-pub fn sharing<S, B>(service: S, user: UserInfo) -> kube::Client
+pub fn sharing<S, B>(service: S, user: UserInfo) -> crate::Client
 where
     S: Service<Request<Body>, Response = Response<B>> + Send + 'static,
     S::Future: Send + 'static,
@@ -53,12 +49,7 @@ where
     B: http_body::Body<Data = bytes::Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    in_process(service, user).with_valid_until(NEVER_EXPIRES)
-}
-
-/// Whether a client comes from [`sharing`].
-pub(crate) fn is_sharing(client: &kube::Client) -> bool {
-    *client.valid_until() == NEVER_EXPIRES
+    in_process(service, user).sharing()
 }
 
 /// The component whose metrics count the requests of a user. The server's own tasks count for the API server, as

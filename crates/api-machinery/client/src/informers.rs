@@ -8,8 +8,8 @@ use std::any::{Any, TypeId};
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use isopod_api::kind::Kind;
-use isopod_api::view::CustomObject;
+use isopod_api::kind::BuiltInKind;
+use isopod_api::view::AnyObject;
 use isopod_api::view::meta::PartialObjectMetadata;
 use kube::core::ApiResource;
 use parking_lot::Mutex;
@@ -38,7 +38,7 @@ impl Scope {
         Self { labels: Some(selector.to_owned()), ..Self::default() }
     }
 
-    fn watch(&self, client: kube::Client, path: String) -> ListWatch {
+    fn watch(&self, client: crate::Client, path: String) -> ListWatch {
         let selectors = Selectors { labels: self.labels.clone(), fields: self.fields.clone() };
         ListWatch::new(client, path, selectors)
     }
@@ -53,7 +53,7 @@ struct Running {
 }
 
 struct Inner {
-    client: kube::Client,
+    client: crate::Client,
     shutdown: CancellationToken,
     running: Mutex<HashMap<Slot, Running>>,
     /// Another factory, and the resources whose informers are taken from it.
@@ -69,14 +69,14 @@ pub struct Informers(Arc<Inner>);
 
 impl Informers {
     /// A factory whose informers list and watch with `client` until `shutdown`.
-    pub fn new(client: kube::Client, shutdown: CancellationToken) -> Self {
+    pub fn new(client: crate::Client, shutdown: CancellationToken) -> Self {
         Self(Arc::new(Inner { client, shutdown, running: Mutex::default(), lender: None }))
     }
 
     /// A factory for the identity of `client`. It shares this factory's typed informers of the `authorized` resources,
     /// which that identity must be allowed to list and watch in all namespaces. It reads all others with `client`.
     #[must_use]
-    pub fn borrowing(&self, client: kube::Client, authorized: HashSet<GroupResource>) -> Self {
+    pub fn borrowing(&self, client: crate::Client, authorized: HashSet<GroupResource>) -> Self {
         let (shutdown, lender) = (self.0.shutdown.clone(), Some((self.clone(), authorized)));
         Self(Arc::new(Inner { client, shutdown, running: Mutex::default(), lender }))
     }
@@ -92,34 +92,31 @@ impl Informers {
     }
 
     /// The client the informers use.
-    pub fn client(&self) -> kube::Client {
+    pub fn client(&self) -> crate::Client {
         self.0.client.clone()
     }
 
     /// The informer of all objects of `K`.
-    pub fn get<K: Kind>(&self) -> Informer<K> {
+    pub fn get<K: BuiltInKind>(&self) -> Informer<K> {
         self.scoped(Scope::default())
     }
 
     /// The informer of those objects of `K`, in all namespaces, that are in scope.
-    pub fn scoped<K: Kind>(&self, scope: Scope) -> Informer<K> {
-        let resource = K::resource();
-        self.reader_of(&resource.group, &resource.plural).shared(
-            String::new(),
-            scope,
-            |client, scope, stop| Informer::spawn(scope.watch(client, path_of::<K>(None)), stop),
-        )
+    pub fn scoped<K: BuiltInKind>(&self, scope: Scope) -> Informer<K> {
+        self.reader_of(K::GROUP, K::PLURAL).shared(String::new(), scope, |client, scope, stop| {
+            Informer::spawn(scope.watch(client, path_of::<K>(None)), stop)
+        })
     }
 
     /// As [`Self::scoped`], but not shared, and with a watch that keeps confirming to `freshness` that it is current.
     /// It lists again on any doubt, so the scope must be small.
-    pub fn monitored<K: Kind>(&self, scope: &Scope, freshness: Freshness) -> Informer<K> {
+    pub fn monitored<K: BuiltInKind>(&self, scope: &Scope, freshness: Freshness) -> Informer<K> {
         let watch = scope.watch(self.client(), path_of::<K>(None)).monitored(freshness);
         Informer::spawn(watch, self.0.shutdown.child_token())
     }
 
     /// The informer of those objects of `K` that are in one namespace and in scope.
-    pub fn namespaced<K: Kind>(&self, namespace: &str, scope: Scope) -> Informer<K> {
+    pub fn namespaced<K: BuiltInKind>(&self, namespace: &str, scope: Scope) -> Informer<K> {
         let scope = Scope { namespace: Some(namespace.to_owned()), ..scope };
         self.shared(String::new(), scope, |client, scope, stop| {
             Informer::spawn(scope.watch(client, path_of::<K>(Some(namespace))), stop)
@@ -127,7 +124,7 @@ impl Informers {
     }
 
     /// The informer of a resource known only at run time, with whole objects, in all namespaces.
-    pub fn custom(&self, resource: &ApiResource, scope: Scope) -> Informer<CustomObject> {
+    pub fn custom(&self, resource: &ApiResource, scope: Scope) -> Informer<AnyObject> {
         self.shared(slot_name(resource), scope, |client, scope, stop| {
             let path = collection_path(&resource.api_version, &resource.plural, None);
             Informer::spawn(scope.watch(client, path), stop)
@@ -155,7 +152,7 @@ impl Informers {
         &self,
         resource: String,
         scope: Scope,
-        start: impl FnOnce(kube::Client, &Scope, CancellationToken) -> Informer<K>,
+        start: impl FnOnce(crate::Client, &Scope, CancellationToken) -> Informer<K>,
     ) -> Informer<K> {
         let slot = (TypeId::of::<K>(), resource, scope);
         let mut running = self.0.running.lock();

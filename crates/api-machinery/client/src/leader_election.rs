@@ -154,7 +154,7 @@ pub struct LeaderElector {
 
 impl LeaderElector {
     /// A candidate that uses `client`.
-    pub fn new(client: kube::Client, config: LeaderElectionConfig) -> Self {
+    pub fn new(client: crate::Client, config: LeaderElectionConfig) -> Self {
         let api = Api::namespaced(client, &config.namespace);
         Self {
             api,

@@ -9,11 +9,11 @@
 //! # Examples
 //!
 //! A controller reads objects from an informer's cache, and takes the keys of those that changed from a work queue.
-//! Its `client` is any [`kube::Client`], such as that of [`from_kubeconfig`]; here the API server is a fake.
+//! Its `client` is any [`Client`], such as that of [`from_kubeconfig`]; here the API server is a fake.
 //!
 //! ```
 //! use isopod_client::{Informers, ObjectKey, WorkQueue};
-//! use k8s_openapi::api::core::v1::ConfigMap;
+//! use isopod_api::view::core::ConfigMap;
 //! use tokio_util::sync::CancellationToken;
 //!
 //! # #[tokio::main(flavor = "current_thread")]
@@ -21,7 +21,7 @@
 //! # let api = isopod_testkit::fake_api::FakeApi::default();
 //! # api.put("api/v1/configmaps", serde_json::json!({"apiVersion": "v1", "kind": "ConfigMap",
 //! #     "metadata": {"namespace": "shop", "name": "settings"}, "data": {"color": "blue"}}));
-//! # let client = api.client();
+//! # let client = api.client().into();
 //! let shutdown = CancellationToken::new();
 //! let informers = Informers::new(client, shutdown.clone());
 //! let config_maps = informers.get::<ConfigMap>();
@@ -34,7 +34,7 @@
 //! let key = queue.get().await.unwrap();
 //! assert_eq!(key.as_str(), "shop/settings");
 //! let config_map = config_maps.store().get(&key).unwrap();
-//! assert_eq!(config_map.data.as_ref().unwrap()["color"], "blue");
+//! assert_eq!(config_map.data().get("color"), Some("blue"));
 //! queue.done(&key);
 //! shutdown.cancel();
 //! # }
@@ -68,6 +68,7 @@
 
 mod api;
 pub mod api_error;
+mod client;
 pub mod clock;
 pub mod connect;
 pub mod event_correlator;
@@ -98,6 +99,7 @@ mod workqueue_metrics;
 pub mod write;
 
 pub use api::{Api, ObjectList};
+pub use client::Client;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use connect::{
     from_config, from_kubeconfig, from_kubeconfig_as, from_kubeconfig_at, from_tls, load_kubeconfig,

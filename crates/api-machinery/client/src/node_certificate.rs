@@ -87,7 +87,7 @@ impl Purpose {
 ///
 /// # Errors
 /// The API request fails, or the CSR is denied or not approved.
-pub async fn request(client: &kube::Client, purpose: Purpose, identity: &Identity) -> Result<Leaf, Error> {
+pub async fn request(client: &crate::Client, purpose: Purpose, identity: &Identity) -> Result<Leaf, Error> {
     request_replacement(client, purpose, identity, None).await
 }
 
@@ -96,7 +96,7 @@ pub async fn request(client: &kube::Client, purpose: Purpose, identity: &Identit
 /// # Errors
 /// As [`request`].
 pub async fn request_replacement(
-    client: &kube::Client,
+    client: &crate::Client,
     purpose: Purpose,
     identity: &Identity,
     previous: Option<&Leaf>,

@@ -44,7 +44,7 @@ const HEALTH: &str = "/readyz";
 
 struct Server {
     url: Uri,
-    client: kube::Client,
+    client: crate::Client,
     lost: CancellationToken,
 }
 
@@ -101,21 +101,21 @@ impl Servers {
     }
 
     /// A client that sends each request to the server in use at that time.
-    pub fn client(&self) -> kube::Client {
+    pub fn client(&self) -> crate::Client {
         let target = user_agent::target(&self.0.state.read().config);
         self.measured_client(target)
     }
 
     /// As [`Self::client`], for another component that shares the credentials and has metrics of its own.
-    pub fn client_of(&self, target: Target) -> kube::Client {
+    pub fn client_of(&self, target: Target) -> crate::Client {
         self.measured_client(Some(target))
     }
 
-    fn measured_client(&self, target: Option<Target>) -> kube::Client {
+    fn measured_client(&self, target: Option<Target>) -> crate::Client {
         let servers = self.clone();
         let namespace = self.0.state.read().config.default_namespace.clone();
         let service = tower::service_fn(move |request| servers.clone().send(request, target));
-        kube::Client::new(service, namespace)
+        crate::Client::new(service, namespace)
     }
 
     pub(crate) async fn send(
@@ -279,7 +279,7 @@ fn is_silent(url: &Uri) -> bool {
     ip.is_some_and(|ip| silent::current().contains(ip))
 }
 
-async fn is_healthy(client: &kube::Client) -> bool {
+async fn is_healthy(client: &crate::Client) -> bool {
     let Ok(request) = Request::get(HEALTH).body(Body::empty()) else { return false };
     let answer = tokio::time::timeout(HEALTH_TIMEOUT, client.send(request)).await;
     matches!(answer, Ok(Ok(response)) if response.status().is_success())
@@ -371,7 +371,7 @@ mod tests {
         (url.parse().expect("a URL"), well)
     }
 
-    async fn send_get(client: &kube::Client, path: &str) -> Response<Body> {
+    async fn send_get(client: &crate::Client, path: &str) -> Response<Body> {
         let request = Request::get(path).body(Body::empty()).expect("a request");
         client.send(request).await.expect("an answer")
     }

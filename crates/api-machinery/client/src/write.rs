@@ -4,8 +4,6 @@
 use isopod_api::Value;
 use isopod_api::shared::{RequestObject, ResponseSlot};
 
-use crate::in_process::is_sharing;
-
 /// The body of a successful response.
 #[derive(Debug)]
 pub enum Reply {
@@ -20,11 +18,11 @@ pub enum Reply {
 /// # Errors
 /// If the transport fails, or the API server refuses the request.
 pub async fn send(
-    client: &kube::Client,
+    client: &crate::Client,
     mut request: http::Request<Vec<u8>>,
     object: Option<Value>,
 ) -> kube::Result<Reply> {
-    if !is_sharing(client) {
+    if !client.is_sharing {
         if let Some(object) = object {
             *request.body_mut() = object.to_json();
         }

@@ -13,7 +13,7 @@ use isopod_api::view::authorization::{
     NonResourceAttributes, ResourceAttributes, SubjectAccessReview, SubjectAccessReviewSpec,
 };
 use isopod_api::view::core::ConfigMap;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_pki::tls::ClientTrust;
 use isopod_pki::x509::{Certificate, X509Error};
 use jiff::Timestamp;
@@ -28,7 +28,7 @@ const CA_CACHE_TTL: Duration = Duration::from_secs(60);
 
 /// How long decisions are cached; zero disables caching.
 #[derive(Debug, Clone, Copy)]
-pub struct Memory {
+pub struct CacheDurations {
     /// For authenticated tokens.
     pub accepted: Duration,
     /// For rejected tokens.
@@ -39,7 +39,7 @@ pub struct Memory {
     pub denied: Duration,
 }
 
-impl Default for Memory {
+impl Default for CacheDurations {
     /// The defaults of upstream's servers.
     fn default() -> Self {
         let life = Duration::from_secs(10);
@@ -109,9 +109,9 @@ pub enum AuthenticationError {
 
 /// Authenticates and authorizes requests through the API server.
 pub struct Delegated {
-    client: kube::Client,
+    client: Client,
     trust: Option<Arc<ClientTrust>>,
-    memory: Memory,
+    memory: CacheDurations,
     servers_trust: Recent<(), Arc<ClientTrust>>,
     tokens: Recent<[u8; 32], Option<UserInfo>>,
     decisions: Recent<(String, Vec<String>, Action), bool>,
@@ -119,7 +119,7 @@ pub struct Delegated {
 
 impl Delegated {
     /// `trust` verifies client certificates. Without it, the API server's client CA is used.
-    pub fn new(client: kube::Client, trust: Option<Arc<ClientTrust>>, memory: Memory) -> Self {
+    pub fn new(client: Client, trust: Option<Arc<ClientTrust>>, memory: CacheDurations) -> Self {
         Delegated {
             client,
             trust,

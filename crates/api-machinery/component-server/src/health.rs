@@ -217,10 +217,10 @@ mod tests {
     use kube::client::Body;
 
     use super::*;
-    use crate::Memory;
+    use crate::CacheDurations;
 
     /// An API server that authenticates every token but `bad` as the user of that name, and lets `reader` get metrics.
-    fn api_server(request_count: Arc<AtomicUsize>) -> kube::Client {
+    fn api_server(request_count: Arc<AtomicUsize>) -> isopod_client::Client {
         let service = tower::service_fn(move |request: Request<Body>| {
             request_count.fetch_add(1, Ordering::SeqCst);
             async move {
@@ -240,7 +240,7 @@ mod tests {
                 Ok::<_, Infallible>(Response::new(Full::new(Bytes::from(review.to_string()))))
             }
         });
-        kube::Client::new(service, "default")
+        isopod_client::Client::new(service, "default")
     }
 
     #[tokio::test]
@@ -251,7 +251,7 @@ mod tests {
             target: Target::Scheduler,
             tls: None,
             page: None,
-            delegated: Delegated::new(api_server(Arc::default()), None, Memory::default()),
+            delegated: Delegated::new(api_server(Arc::default()), None, CacheDurations::default()),
             clock: Arc::new(ManualClock::new(Timestamp::UNIX_EPOCH)),
         };
         tokio::spawn(serve(listener, Arc::new(endpoint), CancellationToken::new()));
@@ -266,7 +266,7 @@ mod tests {
             target: Target::Scheduler,
             tls: None,
             page: None,
-            delegated: Delegated::new(api_server(request_count.clone()), None, Memory::default()),
+            delegated: Delegated::new(api_server(request_count.clone()), None, CacheDurations::default()),
             clock: clock.clone(),
         };
         let ask = async |method: Method, path: &str, token: &str| {
@@ -305,7 +305,7 @@ mod tests {
         assert_eq!(ask(Method::GET, "/metrics", "reader").await.0, 200);
         assert_eq!(ask(Method::GET, "/metrics", "bad").await.0, 401);
         assert_eq!(request_count.load(Ordering::SeqCst), before);
-        clock.advance(Memory::default().allowed);
+        clock.advance(CacheDurations::default().allowed);
         assert_eq!(ask(Method::GET, "/metrics", "reader").await.0, 200);
         assert_eq!(request_count.load(Ordering::SeqCst), before + 2);
     }

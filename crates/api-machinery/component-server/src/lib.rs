@@ -14,6 +14,6 @@ mod recent;
 pub mod traces;
 pub mod zpages;
 
-pub use delegated::{Action, AuthenticationError, Delegated, Memory, reviewed_user};
+pub use delegated::{Action, AuthenticationError, CacheDurations, Delegated, reviewed_user};
 pub use health::{Endpoint, ExtraPage, PageRenderer, serve};
 pub use introspection::introspect;

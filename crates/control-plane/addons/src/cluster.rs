@@ -4,8 +4,9 @@ use std::collections::HashMap;
 
 use http::Method;
 use isopod_api::keys::{ADDON, PRUNE};
+use isopod_api::kind::ApiObject;
 use isopod_api::names::{url_encode, url_segment};
-use isopod_api::object::Object;
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::meta::{APIGroup, APIResource, APIResourceList, ObjectMeta};
 use isopod_api::{Value, json};
@@ -107,31 +108,31 @@ pub(crate) enum Ownership {
 }
 
 /// Whether an annotation exempts the object from pruning.
-pub(crate) fn is_protected(live: &Object) -> bool {
-    PRUNE.spellings().iter().any(|key| live.annotation(key) == Some("false"))
+pub(crate) fn is_protected(live: &AnyObject) -> bool {
+    PRUNE.spellings().iter().any(|key| live.annotations().get(key) == Some("false"))
 }
 
 /// The spelling of the prune annotation whose value is mistyped, so that the object is not protected.
-pub(crate) fn invalid_protection(object: &Object) -> Option<&'static str> {
+pub(crate) fn invalid_protection(object: &AnyObject) -> Option<&'static str> {
     let is_invalid =
-        |key: &&str| object.annotation(key).is_some_and(|value| !["true", "false"].contains(&value));
+        |key: &&str| object.annotations().get(key).is_some_and(|value| !["true", "false"].contains(&value));
     PRUNE.spellings().into_iter().find(is_invalid).filter(|_| !is_protected(object))
 }
 
 /// A client that caches discovery, and so lives for one pass over the files.
 pub(crate) struct Cluster {
-    client: kube::Client,
+    client: isopod_client::Client,
     manager: String,
     /// Discovery documents by path; null if there is none.
     discovery: HashMap<String, Value>,
 }
 
-fn managers(live: &Object) -> Vec<&str> {
-    live.metadata().managed_fields().iter().map(|entry| entry.manager()).collect()
+fn managers(live: &AnyObject) -> Vec<&str> {
+    live.meta().managed_fields().iter().map(|entry| entry.manager()).collect()
 }
 
 impl Cluster {
-    pub(crate) fn new(client: kube::Client, server: &str) -> Self {
+    pub(crate) fn new(client: isopod_client::Client, server: &str) -> Self {
         let manager = MANAGER_PREFIX.chars().chain(server.chars()).take(MANAGER_BYTES_MAX).collect();
         Self { client, manager, discovery: HashMap::new() }
     }
@@ -180,11 +181,11 @@ impl Cluster {
     }
 
     /// Applies an object, taking over fields from other managers.
-    pub(crate) async fn apply(&mut self, id: &ObjectId, object: &Object) -> Result<(), Error> {
+    pub(crate) async fn apply(&mut self, id: &ObjectId, object: &AnyObject) -> Result<(), Error> {
         let resource = self.resource(object.api_version(), &id.kind).await?;
         let resource = resource.ok_or_else(|| Error::UnknownKind(object.api_version().to_owned()))?;
         let mut object = object.clone();
-        let metadata = object.metadata_mut();
+        let metadata = object.meta_mut();
         // Labels of another type are for the API server to refuse.
         if matches!(metadata.labels().json(), Value::Null | Value::Object(_)) {
             // All servers own the label together, so each is listed as a manager even if it owns nothing else.
@@ -218,13 +219,15 @@ impl Cluster {
     }
 
     /// Uses server-side apply or, if that refuses the object, an update.
-    async fn write(&self, resource: &Resource, id: &ObjectId, object: &Object) -> Result<(), Error> {
+    async fn write(&self, resource: &Resource, id: &ObjectId, object: &AnyObject) -> Result<(), Error> {
         let path = format!("{}?{}&force=true", resource.path(id), self.query());
-        let refusal =
-            match self.send(Method::PATCH, &path, Some(("application/apply-patch+yaml", &object.0))).await {
-                Err(refusal @ Error::Refused { code: 422 | 500, .. }) => refusal,
-                other => return other.map(drop),
-            };
+        let refusal = match self
+            .send(Method::PATCH, &path, Some(("application/apply-patch+yaml", object.json())))
+            .await
+        {
+            Err(refusal @ Error::Refused { code: 422 | 500, .. }) => refusal,
+            other => return other.map(drop),
+        };
         let entry = retry_on_conflict(|| self.update(resource, id, object)).await?.ok_or(refusal)?;
         // With the entry of an applier, a later server-side apply removes the fields that have left the file.
         retry_on_conflict(|| self.record_fields(resource, id, &entry)).await
@@ -235,24 +238,24 @@ impl Cluster {
         &self,
         resource: &Resource,
         id: &ObjectId,
-        file: &Object,
+        file: &AnyObject,
     ) -> Result<Option<Value>, Error> {
-        let live = Object(self.get(&resource.path(id)).await?);
+        let live = AnyObject::from_json(self.get(&resource.path(id)).await?);
         let mut managers = managers(&live);
         managers.retain(|manager| manager.starts_with(MANAGER_PREFIX) && *manager != self.manager);
         managers.push(&self.manager);
-        let Some(Merged { object, entry }) = merge(file, &live.0, &managers) else { return Ok(None) };
-        let (method, path) = if live.0.is_null() {
+        let Some(Merged { object, entry }) = merge(file, live.json(), &managers) else { return Ok(None) };
+        let (method, path) = if live.json().is_null() {
             (Method::POST, resource.collection(id))
         } else {
             (Method::PUT, resource.path(id))
         };
-        self.send(method, &format!("{path}?{}", self.query()), Some((JSON, &object.0))).await?;
+        self.send(method, &format!("{path}?{}", self.query()), Some((JSON, object.json()))).await?;
         Ok(Some(entry))
     }
 
     async fn record_fields(&self, resource: &Resource, id: &ObjectId, entry: &Value) -> Result<(), Error> {
-        let live = Object(self.get(&resource.path(id)).await?);
+        let live = AnyObject::from_json(self.get(&resource.path(id)).await?);
         self.replace_entries(resource, id, &live, Some(entry)).await
     }
 
@@ -261,12 +264,12 @@ impl Cluster {
         &self,
         resource: &Resource,
         id: &ObjectId,
-        file: &Object,
+        file: &AnyObject,
     ) -> Result<bool, Error> {
         let path = format!("{}?{}&dryRun=All", resource.collection(id), self.query());
-        let created = self.send(Method::POST, &path, Some((JSON, &file.0))).await;
+        let created = self.send(Method::POST, &path, Some((JSON, file.json()))).await;
         let is_valid = matches!(created, Err(Error::Refused { code: 409, .. }));
-        let live = Object(self.get(&resource.path(id)).await?);
+        let live = AnyObject::from_json(self.get(&resource.path(id)).await?);
         if !is_valid || self.ownership(&live) == Ownership::Foreign || is_protected(&live) {
             return Ok(false);
         }
@@ -276,7 +279,7 @@ impl Cluster {
     }
 
     /// The live object in any version that is served, if it exists.
-    pub(crate) async fn find(&mut self, id: &ObjectId) -> Result<Option<(Resource, Object)>, Error> {
+    pub(crate) async fn find(&mut self, id: &ObjectId) -> Result<Option<(Resource, AnyObject)>, Error> {
         let mut versions = Vec::new();
         if id.group.is_empty() {
             versions.push("v1".to_owned());
@@ -287,13 +290,13 @@ impl Cluster {
         for version in versions {
             if let Some(resource) = self.resource(&version, &id.kind).await? {
                 let live = self.get(&resource.path(id)).await?;
-                return Ok((!live.is_null()).then_some((resource, Object(live))));
+                return Ok((!live.is_null()).then_some((resource, AnyObject::from_json(live))));
             }
         }
         Ok(None)
     }
 
-    pub(crate) fn ownership(&self, live: &Object) -> Ownership {
+    pub(crate) fn ownership(&self, live: &AnyObject) -> Ownership {
         let managers = managers(live);
         if !managers.contains(&self.manager.as_str()) {
             Ownership::Foreign
@@ -309,7 +312,7 @@ impl Cluster {
         &self,
         resource: &Resource,
         id: &ObjectId,
-        live: &Object,
+        live: &AnyObject,
     ) -> Result<(), Error> {
         self.replace_entries(resource, id, live, None).await
     }
@@ -319,11 +322,11 @@ impl Cluster {
         &self,
         resource: &Resource,
         id: &ObjectId,
-        live: &Object,
+        live: &AnyObject,
         own: Option<&Value>,
     ) -> Result<(), Error> {
         let entries: Vec<&Value> = live
-            .metadata()
+            .meta()
             .managed_fields()
             .iter()
             .filter(|entry| entry.manager() != self.manager)
@@ -342,7 +345,7 @@ impl Cluster {
         &self,
         resource: &Resource,
         id: &ObjectId,
-        live: &Object,
+        live: &AnyObject,
     ) -> Result<(), Error> {
         let options = json!({
             "apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background",
@@ -365,11 +368,12 @@ mod tests {
             (json!({"isopod.io/prune": "true"}), false),
             (json!({}), false),
         ] {
-            let live = Object(json!({"metadata": {"annotations": annotations}}));
+            let live = AnyObject::from_json(json!({"metadata": {"annotations": annotations}}));
             assert_eq!(is_protected(&live), expected, "{annotations}");
             assert_eq!(invalid_protection(&live), None, "{annotations}");
         }
-        let mistyped = Object(json!({"metadata": {"annotations": {"isopod.io/prune": "False"}}}));
+        let mistyped =
+            AnyObject::from_json(json!({"metadata": {"annotations": {"isopod.io/prune": "False"}}}));
         assert_eq!(invalid_protection(&mistyped), Some("isopod.io/prune"));
     }
 }

@@ -15,7 +15,7 @@ use isopod_api::kind::BuiltInKind;
 use isopod_api::view::View;
 use isopod_api::view::core::{Node, ObjectReference};
 use isopod_backoff::Backoff;
-use isopod_client::{EventRecorder, EventType};
+use isopod_client::{Client, EventRecorder, EventType};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -47,7 +47,7 @@ pub struct Config {
 }
 
 /// Applies the add-ons until `stop`. No failure ends it.
-pub fn run(config: Config, client: kube::Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
+pub fn run(config: Config, client: Client, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         stop.run_until_cancelled(Controller::new(config, client).run()).await;
     })
@@ -64,7 +64,7 @@ enum Next {
 
 struct Controller {
     config: Config,
-    client: kube::Client,
+    client: Client,
     events: EventRecorder,
     watch: DirectoryWatch,
     backoff: Backoff,
@@ -76,7 +76,7 @@ struct Controller {
 }
 
 impl Controller {
-    fn new(config: Config, client: kube::Client) -> Self {
+    fn new(config: Config, client: Client) -> Self {
         let saved = Inventory::read(&config.data_dir).unwrap_or_else(|error| {
             warn!(%error, "failed to read the add-on inventory: objects from deleted add-on files are not pruned");
             Inventory::default()

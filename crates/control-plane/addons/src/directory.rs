@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use isopod_api::object::Object;
+use isopod_api::view::AnyObject;
 use isopod_api::yaml;
 
 use crate::manifest;
@@ -28,7 +28,7 @@ pub(crate) struct File {
     pub(crate) name: String,
     /// Changes whenever the file is written, replaced or touched.
     pub(crate) version: FileVersion,
-    pub(crate) objects: Result<Vec<Object>, Unreadable>,
+    pub(crate) objects: Result<Vec<AnyObject>, Unreadable>,
     /// See [`manifest::Manifest::lookalike`].
     pub(crate) lookalike: Option<String>,
     /// As in k3s, `NAME.skip` beside it keeps it from being read. The objects that it had stay.
@@ -50,7 +50,7 @@ impl File {
     }
 
     /// A file that was not read.
-    fn unread(name: &str, objects: Result<Vec<Object>, Unreadable>) -> Self {
+    fn unread(name: &str, objects: Result<Vec<AnyObject>, Unreadable>) -> Self {
         let (version, is_skipped) = (FileVersion::default(), objects.is_ok());
         Self { name: name.to_owned(), version, objects, lookalike: None, is_skipped }
     }

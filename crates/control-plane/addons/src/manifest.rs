@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use isopod_api::object::{Object, split_api_version};
+use isopod_api::kind::ApiObject;
+use isopod_api::object::split_api_version;
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::meta::PartialObjectMetadata;
 use isopod_api::{Value, yaml};
@@ -36,7 +38,7 @@ pub(crate) enum Stage {
 }
 
 impl ObjectId {
-    pub(crate) fn of(object: &Object) -> Self {
+    pub(crate) fn of(object: &AnyObject) -> Self {
         let namespace = Some(object.namespace()).filter(|name| !name.is_empty());
         Self {
             group: split_api_version(object.api_version()).0.to_owned(),
@@ -121,7 +123,7 @@ fn read_document(document: &str) -> Result<yaml::Read, ParseError> {
 /// The content of a file.
 pub(crate) struct Manifest {
     /// Lists are replaced by their items.
-    pub(crate) objects: Vec<Object>,
+    pub(crate) objects: Vec<AnyObject>,
     /// A character that resembles YAML syntax. It may be prose, or the reason why an object is refused.
     pub(crate) lookalike: Option<String>,
 }
@@ -153,7 +155,7 @@ pub(crate) fn parse(text: &str) -> Result<Manifest, ParseError> {
 }
 
 /// Adds an object, or the items of a list. Those of a typed list, such as a ConfigMapList, may omit their type.
-fn add_objects(objects: &mut Vec<Object>, value: Value, line: usize) -> Result<(), ParseError> {
+fn add_objects(objects: &mut Vec<AnyObject>, value: Value, line: usize) -> Result<(), ParseError> {
     let list = PartialObjectMetadata::of(&value);
     let item_kind = list.kind().strip_suffix("List");
     let has_items = value["items"].is_array() || item_kind == Some("") && value["items"].is_null();
@@ -173,11 +175,11 @@ fn add_objects(objects: &mut Vec<Object>, value: Value, line: usize) -> Result<(
     Ok(())
 }
 
-fn object(value: Value, line: usize) -> Result<Object, ParseError> {
+fn object(value: Value, line: usize) -> Result<AnyObject, ParseError> {
     if !value.is_object() {
         return Err(ParseError::NotAnObject { line });
     }
-    let object = Object(value);
+    let object = AnyObject::from_json(value);
     let required =
         [("apiVersion", object.api_version()), ("kind", object.kind()), ("metadata.name", object.name())];
     match required.iter().find(|(_, text)| text.is_empty()) {
@@ -213,7 +215,7 @@ mod tests {
         let typed = "{apiVersion: v1, kind: ConfigMapList, items: [{metadata: {name: a}, data: {last: x}}]}";
         let text = format!("{MAP}---\n{{kind: List, items: [{typed}]}}\n---\n{{kind: List, items: null}}\n");
         assert_eq!(names(&text).as_deref(), Ok("ConfigMap a"));
-        assert_eq!(parse(&text).unwrap().objects[0].0["data"]["last"], "x");
+        assert_eq!(parse(&text).unwrap().objects[0].json()["data"]["last"], "x");
     }
 
     #[test]

@@ -8,8 +8,10 @@
 //! - what only other servers' copies of the file still have is removed.
 
 use isopod_api::Value;
-use isopod_api::object::{Object, split_api_version};
+use isopod_api::kind::ApiObject;
+use isopod_api::object::split_api_version;
 use isopod_api::schema::{Field, ListType, Node, Schema};
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::meta::{ObjectMeta, PartialObjectMetadata};
 use isopod_apiserver_core::managedfields::{Apply, ManagerIdentity, Versions, Writable, undeclared};
@@ -37,7 +39,7 @@ impl Versions for OneVersion<'_> {
 /// What to write.
 pub(crate) struct Merged {
     /// The object, without `managedFields`.
-    pub(crate) object: Object,
+    pub(crate) object: AnyObject,
     /// The entry of `managedFields` that server-side apply would have made.
     pub(crate) entry: Value,
 }
@@ -122,10 +124,10 @@ fn restore(merged: &mut Value, file: &Value, node: Node<'_>, field: Option<Field
 
 /// Applies the `file` over the `live` object, which is null if there is none, as each of the `managers` in turn. The
 /// entry is that of the last one. `None` for a custom resource, and for a file that does not match its kind's schema.
-pub(crate) fn merge(file: &Object, live: &Value, managers: &[&str]) -> Option<Merged> {
+pub(crate) fn merge(file: &AnyObject, live: &Value, managers: &[&str]) -> Option<Merged> {
     let (api_version, (group, version)) = (file.api_version(), split_api_version(file.api_version()));
     let schema = &isopod_api::facts::builtin().kind(group, version, file.kind())?.schema;
-    let mut config = file.0.clone();
+    let mut config = file.json().clone();
     remove_repeats(&mut config, schema.root(), None);
     if !undeclared(&config, schema.root()).is_empty() {
         return None;
@@ -137,13 +139,14 @@ pub(crate) fn merge(file: &Object, live: &Value, managers: &[&str]) -> Option<Me
         let apply = Apply { config: &config, schema, versions: &versions, who, force: true, owns };
         merged = apply.over(&merged).ok()?.object;
     }
-    let mut object = Object(merged);
-    let entries = object.metadata_mut().remove(ObjectMeta::MANAGED_FIELDS)?;
+    let mut object = AnyObject::from_json(merged);
+    let entries = object.meta_mut().remove(ObjectMeta::MANAGED_FIELDS)?;
     let last = *managers.last()?;
     let entry =
         entries.iter().find(|entry| entry.manager() == last && entry.operation() == "Apply")?.json().clone();
-    restore(&mut object.0, &file.0, schema.root(), None);
+    restore(object.json_mut(), file.json(), schema.root(), None);
     object
+        .json_mut()
         .view_mut::<PartialObjectMetadata>()
         .set(PartialObjectMetadata::API_VERSION, api_version)
         .set(PartialObjectMetadata::KIND, file.kind());
@@ -155,31 +158,32 @@ mod tests {
     use super::*;
     use isopod_api::json;
 
-    fn deployment(strategy: Value, container: Value) -> Object {
-        Object(json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "a"},
+    fn deployment(strategy: Value, container: Value) -> AnyObject {
+        AnyObject::from_json(json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "a"},
             "spec": {"strategy": strategy, "template": {"spec": {"containers": [container]}}}}))
     }
 
     /// The object as the API server stores it after the managers have applied the file.
-    fn stored(file: &Object, managers: &[&str]) -> Object {
+    fn stored(file: &AnyObject, managers: &[&str]) -> AnyObject {
         let entries: Vec<Value> =
             managers.iter().map(|one| merge(file, &Value::Null, &[*one]).unwrap().entry).collect();
         let mut object = merge(file, &Value::Null, managers).unwrap().object;
-        object.set(&["metadata", "managedFields"], Value::Array(entries));
+        object.json_mut()["metadata"]["managedFields"] = Value::Array(entries);
         object
     }
 
-    fn container(merged: &Object) -> &Value {
-        &merged.0["spec"]["template"]["spec"]["containers"][0]
+    fn container(merged: &AnyObject) -> &Value {
+        &merged.json()["spec"]["template"]["spec"]["containers"][0]
     }
 
     #[test]
     fn an_alternative_in_the_file_displaces_the_others() {
         let mut live = stored(&deployment(json!({}), json!({"name": "c"})), &["a"]);
-        live.set(&["spec", "strategy"], json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}}));
-        live.set(&["spec", "replicas"], json!(7));
+        live.json_mut()["spec"]["strategy"] =
+            json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 1}});
+        live.json_mut()["spec"]["replicas"] = json!(7);
         let file = deployment(json!({"type": "Recreate"}), json!({"name": "c"}));
-        let spec = merge(&file, &live.0, &["a"]).unwrap().object.0["spec"].clone();
+        let spec = merge(&file, live.json(), &["a"]).unwrap().object.json()["spec"].clone();
         assert_eq!((&spec["strategy"], &spec["replicas"]), (&json!({"type": "Recreate"}), &json!(7)));
     }
 
@@ -191,7 +195,7 @@ mod tests {
         let file = deployment(json!({}), json!({"name": "c", "env": env, "ports": ports}));
         let live = stored(&file, &["a"]);
         assert_eq!((&container(&live)["env"], &container(&live)["ports"]), (&env, &ports));
-        let again = merge(&file, &live.0, &["a"]).unwrap().object;
+        let again = merge(&file, live.json(), &["a"]).unwrap().object;
         assert_eq!(container(&again), container(&live));
     }
 
@@ -199,7 +203,7 @@ mod tests {
     fn fields_that_left_the_file_go_even_if_another_server_has_applied_them() {
         let ports = |port: i64| json!({"name": "c", "ports": [{"containerPort": port, "name": "web"}]});
         let live = stored(&deployment(json!({}), ports(80)), &["other", "own"]);
-        let merged = merge(&deployment(json!({}), ports(81)), &live.0, &["other", "own"]).unwrap();
+        let merged = merge(&deployment(json!({}), ports(81)), live.json(), &["other", "own"]).unwrap();
         assert_eq!(container(&merged.object)["ports"], ports(81)["ports"]);
         assert_eq!(merged.entry["manager"], "own");
     }

@@ -3,7 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use isopod_api::object::Object;
+use isopod_api::view::AnyObject;
+use isopod_api::view::View;
 use isopod_api::view::apiextensions::CustomResourceDefinition;
 
 use crate::directory::File;
@@ -17,7 +18,7 @@ pub(crate) type Faults = BTreeMap<String, Vec<String>>;
 pub(crate) struct Definition<'a> {
     pub(crate) file: &'a str,
     pub(crate) id: ObjectId,
-    pub(crate) object: &'a Object,
+    pub(crate) object: &'a AnyObject,
 }
 
 /// The objects to apply, in order, and the faults that show without the API server. Several files may define an object,
@@ -33,7 +34,7 @@ pub(crate) fn definitions(files: &[File]) -> (Vec<Definition<'_>>, Faults) {
         for object in file.objects.iter().flatten() {
             let id = ObjectId::of(object);
             let (other_file, other) = *first.entry(id.clone()).or_insert((&file.name, object));
-            if other.0 == object.0 {
+            if other.json() == object.json() {
                 definitions.push(Definition { file: &file.name, id, object });
             } else {
                 fail(format!("{id} has another definition in {other_file}"));
@@ -96,8 +97,8 @@ fn has_word(text: &str, word: &str) -> bool {
 }
 
 /// Whether deleting this namespace or CRD would also delete another add-on's object.
-pub(crate) fn contains_others(inventory: &Inventory, id: &ObjectId, live: &Object) -> bool {
-    let spec = live.view::<CustomResourceDefinition>().spec();
+pub(crate) fn contains_others(inventory: &Inventory, id: &ObjectId, live: &AnyObject) -> bool {
+    let spec = live.json().view::<CustomResourceDefinition>().spec();
     let (group, kind) = (spec.group(), spec.names().kind());
     let mut others = inventory.objects().filter(|other| *other != id);
     if id.is_namespace() {

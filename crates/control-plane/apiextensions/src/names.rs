@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use isopod_api::view::View;
 use isopod_api::view::apiextensions::{
     CustomResourceDefinition, CustomResourceDefinitionNames as Names, CustomResourceDefinitionStatus,
 };
-use isopod_api::view::{Str, View};
 use isopod_api::{Value, field, json};
 
 use crate::definition::{ApprovalError, api_approval, is_condition_true, non_structural};
@@ -64,7 +64,8 @@ pub fn settle(
             let new = wanted.short_names().iter().filter(|name| !held.short_names().contains(name));
             new.filter(|name| others.contains(name)).map(in_use).collect()
         } else {
-            let [name, held] = [wanted, held].map(|names| names.field(key).cast::<Str>().text());
+            let [name, held] =
+                [wanted, held].map(|names| names.field(key).json().as_str().unwrap_or_default());
             let clashes = name != held && others.contains(name);
             clashes.then(|| in_use(name)).into_iter().collect()
         };

@@ -99,7 +99,7 @@ pub struct Config {
     pub registry: Option<Arc<dyn isopod_http_connection::mounted::Handler>>,
     /// What is served at `/isopod/status`, to those who may get that path.
     pub status: Option<Arc<dyn isopod_http_connection::mounted::Handler>>,
-    /// What is served at `/isopod/why`. Its requests have a [`kube::Client`] with the caller's identity as an extension.
+    /// What is served at `/isopod/why`. Its requests have a [`isopod_client::Client`] with the caller's identity as an extension.
     pub why: Option<Arc<dyn isopod_http_connection::mounted::Handler>>,
 }
 

@@ -39,7 +39,7 @@ pub trait Loopback: Send + Sync {
 
 /// Implements [`Loopback::request`] over an in-process client.
 pub(crate) async fn send(
-    client: kube::Client,
+    client: isopod_client::Client,
     method: http::Method,
     path: &str,
     body: &Value,

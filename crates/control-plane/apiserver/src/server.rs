@@ -290,7 +290,7 @@ impl ApiServer {
     }
 
     /// Returns an in-process client that passes through the same layers as `user`.
-    pub fn in_process(self: &Arc<Self>, user: UserInfo) -> kube::Client {
+    pub fn in_process(self: &Arc<Self>, user: UserInfo) -> isopod_client::Client {
         isopod_client::in_process::sharing(crate::net::in_process::Service::new(Arc::clone(self)), user)
     }
 

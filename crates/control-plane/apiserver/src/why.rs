@@ -27,7 +27,7 @@ pub(crate) async fn serve(server: &Arc<ApiServer>, ctx: &Ctx) -> HandlerResult {
         return Err(Status::unauthorized());
     }
     let mut request = ctx.parts.clone();
-    request.extensions.insert(server.in_process(ctx.user.clone()));
+    request.extensions.insert(kube::Client::from(server.in_process(ctx.user.clone())));
     Ok(streamed(handler.respond(request).await))
 }
 

@@ -6,7 +6,7 @@
 //! A token does get the name of a worker whose heartbeats have stopped: that is how a machine comes back that has lost its
 //! key, or has missed a CA rotation.
 
-use crate::meta::Meta;
+use isopod_api::kind::ApiObject;
 use isopod_api::view::certificates::CertificateSigningRequest;
 use isopod_api::view::core::{Node, Secret};
 use jiff::Timestamp;

@@ -12,8 +12,9 @@ use isopod_api::json;
 use isopod_api::view::View;
 use isopod_api::view::meta::ObjectMeta;
 
-use crate::meta::{Meta, alive, controller_ref};
-use crate::plan::{Action, Object, PatchKind, Step, Target, Tolerate};
+use crate::meta::{alive, controller_ref};
+use crate::plan::{Action, PatchKind, Step, Target, Tolerate};
+use isopod_api::kind::BuiltInKind;
 
 /// An owner's dependents, and the writes that adopt or release them.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ impl<D> Claim<D> {
 
 /// Sorts candidates (controlled by the owner, or orphans of its namespace) into owned and not.
 /// `finalizer` is added to what is adopted and removed from what is released.
-pub fn claim<O: Object, D: Object>(
+pub fn claim<O: BuiltInKind, D: BuiltInKind>(
     owner: &O,
     candidates: &[Arc<D>],
     matches: impl Fn(&D) -> bool,
@@ -62,7 +63,7 @@ pub fn claim<O: Object, D: Object>(
 }
 
 /// The patch that makes `owner` the controller of `object`.
-pub fn adopt<O: Object, D: Object>(owner: &O, object: &D, finalizer: Option<&str>) -> Action {
+pub fn adopt<O: BuiltInKind, D: BuiltInKind>(owner: &O, object: &D, finalizer: Option<&str>) -> Action {
     let mut metadata = json!({ "uid": object.uid(), "ownerReferences": [controller_ref(owner)] });
     if let Some(finalizer) = finalizer {
         ObjectMeta::of_mut(&mut metadata).set(ObjectMeta::FINALIZERS, [finalizer]);
@@ -73,7 +74,7 @@ pub fn adopt<O: Object, D: Object>(owner: &O, object: &D, finalizer: Option<&str
 }
 
 /// The patch that removes `owner` from the owners of `object`.
-pub fn release<O: Object, D: Object>(owner: &O, object: &D, finalizer: Option<&str>) -> Action {
+pub fn release<O: BuiltInKind, D: BuiltInKind>(owner: &O, object: &D, finalizer: Option<&str>) -> Action {
     let mut metadata =
         json!({ "uid": object.uid(), "ownerReferences": [{ "$patch": "delete", "uid": owner.uid() }] });
     if let Some(finalizer) = finalizer {

@@ -15,7 +15,7 @@ use isopod_rules::devices::{is_reserved_for, tolerates};
 use isopod_rules::messages::controllers::DEVICE_TAINT;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, plus_seconds, reference, until};
+use crate::meta::{plus_seconds, reference, until};
 use crate::node_lifecycle::eviction::disruption;
 use crate::plan::{Action, Event, Plan};
 use crate::pods;

@@ -17,7 +17,7 @@ use isopod_api::view::policy::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use jiff::Timestamp;
 
 use crate::int_or_percent::scaled;
-use crate::meta::{Meta, plus_seconds, reference, until};
+use crate::meta::{plus_seconds, reference, until};
 use crate::plan::{Action, ApiError, Event, Plan, Tolerate};
 use crate::pods;
 

@@ -17,7 +17,7 @@ use crate::endpointslice::{
     HEADLESS, TRIGGER_TIME, addresses, host_name, is_headless, pod_reference, protocol, selector,
     target_port, trigger_time,
 };
-use crate::meta::{Meta, non_empty, reference, set_annotation, set_label};
+use crate::meta::{non_empty, reference, set_annotation, set_label};
 use crate::plan::{Action, Event, Plan, Tail, Target, Tolerate};
 use crate::pods;
 use crate::template::semantically_equal;

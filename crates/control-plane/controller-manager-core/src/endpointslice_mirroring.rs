@@ -8,12 +8,12 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{EndpointAddress, Endpoints, Service};
 use isopod_api::view::discovery::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use isopod_api::view::meta::ObjectMeta;
-use isopod_api::view::{Dict, View};
+use isopod_api::view::{StringMap, View};
 
 use crate::endpoints::{LEADER, repack};
 use crate::endpointslice::diff::{self, DesiredEndpoints, Template, Writes};
 use crate::endpointslice::{MANAGED_BY, SERVICE_NAME, TRIGGER_TIME, protocol};
-use crate::meta::{Meta, reference, set_label};
+use crate::meta::{reference, set_label};
 use crate::plan::{Event, Plan};
 
 /// This controller's value of the managed-by label.
@@ -122,7 +122,7 @@ fn template(endpoints: &Endpoints, family: &str) -> Template {
     let annotations = endpoints.annotations().iter().filter(|(key, _)| !NOT_MIRRORED.contains(key));
     let mut metadata = ObjectMeta::default()
         .with(ObjectMeta::LABELS, endpoints.labels())
-        .with_or_omit(ObjectMeta::ANNOTATIONS, Dict::from_iter(annotations));
+        .with_or_omit(ObjectMeta::ANNOTATIONS, StringMap::from_iter(annotations));
     set_label(&mut metadata, SERVICE_NAME, endpoints.name());
     set_label(&mut metadata, MANAGED_BY, CONTROLLER);
     let slice = diff::empty_slice(endpoints, endpoints.name(), family, &metadata);

@@ -5,7 +5,7 @@ use isopod_api::view::View;
 use isopod_api::view::core::{PersistentVolumeClaim, Pod};
 use isopod_rules::volumes::ephemeral_claim_name;
 
-use crate::meta::{Meta, dependent, reference};
+use crate::meta::{dependent, reference};
 use crate::plan::{Action, Event, Guard, Plan, Tail, Target, Tolerate};
 use crate::pods;
 

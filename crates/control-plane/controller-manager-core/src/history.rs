@@ -8,9 +8,10 @@ use isopod_api::view::core::PodTemplateSpec;
 use isopod_api::view::meta::ObjectMeta;
 use isopod_api::{Value, json};
 
-use crate::meta::{Meta, dependent};
-use crate::plan::{Action, Object, Plan, Step, Tolerate};
+use crate::meta::dependent;
+use crate::plan::{Action, Plan, Step, Tolerate};
 use crate::template::{canonical, equal, hash_json};
+use isopod_api::kind::{ApiObject, BuiltInKind};
 
 /// Label of pods with the hash or name of their revision.
 pub const REVISION_HASH: &str = "controller-revision-hash";
@@ -62,7 +63,7 @@ pub fn next_number(revisions: &[Arc<ControllerRevision>]) -> i64 {
 }
 
 /// A new ControllerRevision for an owner, labelled with its hash.
-pub fn make<O: Object>(
+pub fn make<O: BuiltInKind>(
     owner: &O,
     template: &PodTemplateSpec,
     number: i64,

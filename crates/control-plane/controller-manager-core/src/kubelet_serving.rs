@@ -18,7 +18,6 @@ use isopod_api::view::certificates::CertificateSigningRequest;
 use isopod_api::view::core::Node;
 
 use crate::certificate::{KUBELET_SERVING, SignerViolation, Subject, judge};
-use crate::meta::Meta;
 
 /// The message of the `Approved` condition.
 pub const MESSAGE: &str = "Approved: name and addresses are those of the Node object.";

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 use jiff::civil::Date;
 use jiff::tz::Offset;
 
-use crate::meta::{Meta, non_empty, until};
+use crate::meta::{non_empty, until};
 use crate::plan::{Action, PatchKind, Target, Tolerate};
 use crate::token_secret;
 

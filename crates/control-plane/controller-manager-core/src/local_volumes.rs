@@ -24,7 +24,7 @@ use isopod_rules::local_volumes::{ClassPath, VolumeRoot};
 use isopod_rules::messages::INVALID_CLASS;
 use isopod_rules::volumes::{PROVISIONED_BY, SELECTED_NODE, choose, waits_for_pod};
 
-use crate::meta::{Meta, reference, set_annotation};
+use crate::meta::{reference, set_annotation};
 use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate, Write};
 use crate::storage_protection::claims_of;
 use crate::volume_binding::PROVISIONER;

@@ -1,55 +1,14 @@
-//! Accessors for object metadata: owners, keys, references and timestamps.
+//! Keys, references, dependents and timestamps of objects.
 
 use std::time::Duration;
 
 use isopod_api::view::core::ObjectReference;
 use isopod_api::view::meta::{ObjectMeta, OwnerReference};
-use isopod_api::view::{Assign, Dict, List, Str, Time, View};
+use isopod_api::view::{Assign, Str, Time, View};
 use jiff::Timestamp;
 
-use crate::plan::{Guard, Object, Target};
-
-/// Shorthand accessors for object metadata, beside those of [`isopod_api::kind::ApiObject`].
-pub trait Meta: Object {
-    /// Labels.
-    fn labels(&self) -> &Dict<Str> {
-        self.meta().labels()
-    }
-    /// Annotations.
-    fn annotations(&self) -> &Dict<Str> {
-        self.meta().annotations()
-    }
-    /// Finalizers.
-    fn finalizers(&self) -> &List<Str> {
-        self.meta().finalizers()
-    }
-    /// Owner references.
-    fn owners(&self) -> &[OwnerReference] {
-        self.meta().owner_references().as_slice()
-    }
-    /// Whether the object has a deletion timestamp.
-    fn deleting(&self) -> bool {
-        self.meta().is_deleting()
-    }
-    /// Generation, 0 when unset.
-    fn generation(&self) -> i64 {
-        self.meta().generation()
-    }
-    /// The owner that controls the object.
-    fn controller(&self) -> Option<&OwnerReference> {
-        self.meta().controller()
-    }
-    /// Whether this uid controls the object.
-    fn controlled_by(&self, uid: &str) -> bool {
-        self.controller_uid() == Some(uid)
-    }
-    /// When the object was created.
-    fn created(&self) -> Option<Timestamp> {
-        self.meta().creation_timestamp().get()
-    }
-}
-
-impl<T: Object> Meta for T {}
+use crate::plan::{Guard, Target};
+use isopod_api::kind::BuiltInKind;
 
 /// A copy of a string field, unless it is absent or empty.
 pub(crate) fn non_empty(text: &str) -> Option<String> {
@@ -57,7 +16,7 @@ pub(crate) fn non_empty(text: &str) -> Option<String> {
 }
 
 /// `namespace/name`, or the name alone for cluster-scoped objects.
-pub fn key<K: Object>(object: &K) -> String {
+pub fn key<K: BuiltInKind>(object: &K) -> String {
     if object.namespace().is_empty() {
         object.name().to_owned()
     } else {
@@ -66,13 +25,13 @@ pub fn key<K: Object>(object: &K) -> String {
 }
 
 /// A reference for events.
-pub fn reference<K: Object>(object: &K) -> ObjectReference {
+pub fn reference<K: BuiltInKind>(object: &K) -> ObjectReference {
     reference_to::<K>(object.namespace(), object.name(), object.uid())
         .with_or_omit(ObjectReference::RESOURCE_VERSION, object.resource_version())
 }
 
 /// A reference for events about an object that is not at hand.
-pub(crate) fn reference_to<K: Object>(namespace: &str, name: &str, uid: &str) -> ObjectReference {
+pub(crate) fn reference_to<K: BuiltInKind>(namespace: &str, name: &str, uid: &str) -> ObjectReference {
     ObjectReference::default()
         .with(ObjectReference::API_VERSION, K::GROUP_VERSION)
         .with(ObjectReference::KIND, K::KIND_NAME)
@@ -82,7 +41,7 @@ pub(crate) fn reference_to<K: Object>(namespace: &str, name: &str, uid: &str) ->
 }
 
 /// The owner reference by which `owner` controls a dependent.
-pub fn controller_ref<K: Object>(owner: &K) -> OwnerReference {
+pub fn controller_ref<K: BuiltInKind>(owner: &K) -> OwnerReference {
     OwnerReference::default()
         .with(OwnerReference::API_VERSION, K::GROUP_VERSION)
         .with(OwnerReference::KIND, K::KIND_NAME)
@@ -93,7 +52,7 @@ pub fn controller_ref<K: Object>(owner: &K) -> OwnerReference {
 }
 
 /// A new object that `owner` controls, in its namespace, with the labels and annotations of `template`.
-pub(crate) fn dependent<K: Object>(owner: &impl Object, name: &str, template: &ObjectMeta) -> K {
+pub(crate) fn dependent<K: BuiltInKind>(owner: &impl BuiltInKind, name: &str, template: &ObjectMeta) -> K {
     let mut object = K::named(owner.namespace(), name);
     object
         .meta_mut()
@@ -104,7 +63,7 @@ pub(crate) fn dependent<K: Object>(owner: &impl Object, name: &str, template: &O
 }
 
 /// A guard that the object exists and is not being deleted.
-pub fn alive<K: Object>(object: &K) -> Guard {
+pub fn alive<K: BuiltInKind>(object: &K) -> Guard {
     Guard { target: Target::of(object), uid: object.uid().to_owned(), gone: false }
 }
 

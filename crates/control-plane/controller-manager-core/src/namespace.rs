@@ -14,8 +14,9 @@ use isopod_api::view::meta::ObjectMeta;
 use jiff::Timestamp;
 
 use crate::job::TRACKING;
-use crate::meta::{Meta, non_empty, plus_seconds, until};
+use crate::meta::{non_empty, plus_seconds, until};
 use crate::plan::{Action, Plan, Propagation, Resource, Step, Target};
+use isopod_api::kind::ApiObject;
 
 /// This controller's finalizer in `spec.finalizers`.
 pub const FINALIZER: &str = "kubernetes";

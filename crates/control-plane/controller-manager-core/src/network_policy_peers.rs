@@ -23,7 +23,7 @@ use isopod_rules::pod::long_running;
 
 use crate::endpointslice::diff::{self, DesiredEndpoints, Template, Writes};
 use crate::endpointslice::{MANAGED_BY, addresses, protocol};
-use crate::meta::{Meta, non_empty, reference, set_label};
+use crate::meta::{non_empty, reference, set_label};
 use crate::plan::{Event, Plan};
 use crate::pods;
 

@@ -11,7 +11,7 @@ use isopod_api::json;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::Node;
 
-use crate::meta::{Meta, reference};
+use crate::meta::reference;
 use crate::plan::{Action, ApiError, Event, PatchKind, Plan, Target};
 
 /// A CIDR: its first address as a number, and its prefix length.

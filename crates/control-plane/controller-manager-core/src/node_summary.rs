@@ -9,7 +9,6 @@ use isopod_rules::node::{condition, condition_status};
 use jiff::Timestamp;
 
 use crate::endpointslice::zones;
-use crate::meta::Meta;
 use crate::node_lifecycle::taints;
 
 /// A node without its images, addresses, annotations and most of its conditions.

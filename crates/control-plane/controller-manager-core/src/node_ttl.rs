@@ -6,8 +6,8 @@
 use isopod_api::json;
 use isopod_api::view::core::Node;
 
-use crate::meta::Meta;
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
+use isopod_api::kind::ApiObject;
 
 const ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 /// (fewest nodes, most nodes, seconds)

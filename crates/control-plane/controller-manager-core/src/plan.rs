@@ -14,7 +14,6 @@ use std::time::Duration;
 use isopod_api::Value;
 
 pub use action::{Action, ApiError, Event, Guard, Tail, Tolerate};
-pub use isopod_api::kind::BuiltInKind as Object;
 pub use observation::{JobAction, Observation};
 pub use write::{Body, PatchKind, Propagation, Resource, Target, Write};
 

@@ -4,8 +4,9 @@
 
 use jiff::Timestamp;
 
-use crate::meta::{Meta, plus_seconds, until};
+use crate::meta::{plus_seconds, until};
 use crate::plan::{Action, Plan};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::certificates::PodCertificateRequest;
 
 const LIFE_SECONDS: i64 = 15 * 60;

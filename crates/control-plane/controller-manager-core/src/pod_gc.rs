@@ -13,7 +13,7 @@ use isopod_api::view::core::{Pod, PodCondition, PodPhase, PodStatus};
 use isopod_rules::messages::controllers::NODE_GONE;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, until};
+use crate::meta::until;
 use crate::node_summary::NodeSummary;
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
 use crate::pods;

@@ -8,8 +8,6 @@ use isopod_api::kind::ApiObject;
 use isopod_api::selector::{LabelSelector, Labels};
 use isopod_api::view::core::Pod;
 
-use crate::meta::Meta;
-
 /// Labels as `key=value,` for each pair. Neither separator is valid in a label.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct LabelSet(Box<str>);
@@ -33,7 +31,7 @@ pub struct PodLabels(HashMap<String, HashMap<LabelSet, BTreeSet<Box<str>>>>);
 impl PodLabels {
     /// Records that a pod was added, changed or deleted.
     pub fn update(&mut self, old: Option<&Pod>, new: Option<&Pod>) {
-        if old.map(Meta::labels) == new.map(Meta::labels) {
+        if old.map(ApiObject::labels) == new.map(ApiObject::labels) {
             return;
         }
         if let Some(old) = old {

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::View;
 use isopod_api::view::core::{ContainerStatus, Pod, PodPhase, PodTemplateSpec};
 use isopod_api::view::meta::ObjectMeta;
 use isopod_rules::pod::sidecars;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, dependent, plus_seconds, reference, until};
-use crate::plan::{Action, Event, Object, Tail, Tolerate};
+use crate::meta::{dependent, plus_seconds, reference, until};
+use crate::plan::{Action, Event, Tail, Tolerate};
 
 pub use isopod_rules::pod::{condition, is_available, is_ready, is_terminal, phase, ready_since};
 
@@ -109,7 +109,7 @@ pub fn sort_by_least_work(pods: &mut [Arc<Pod>]) {
 }
 
 /// A pod made from a template for an owner; the API server completes the name.
-pub fn from_template<O: Object>(template: &PodTemplateSpec, owner: &O) -> Pod {
+pub fn from_template<O: BuiltInKind>(template: &PodTemplateSpec, owner: &O) -> Pod {
     let mut pod: Pod = dependent(owner, "", template.metadata());
     pod.metadata_mut()
         .set(ObjectMeta::GENERATE_NAME, format!("{}-", owner.name()))
@@ -118,7 +118,7 @@ pub fn from_template<O: Object>(template: &PodTemplateSpec, owner: &O) -> Pod {
 }
 
 /// Creates a pod and records upstream's events on its owner.
-pub fn create<O: Object>(owner: &O, pod: &Pod) -> Action {
+pub fn create<O: BuiltInKind>(owner: &O, pod: &Pod) -> Action {
     Action::create(pod)
         .ok_event(Event::normal(reference(owner), "SuccessfulCreate", "Created pod: ").tail(Tail::Name))
         .err_event(Event::warning(reference(owner), "FailedCreate", "Error creating: ").tail(Tail::Error))
@@ -126,7 +126,7 @@ pub fn create<O: Object>(owner: &O, pod: &Pod) -> Action {
 }
 
 /// Deletes a pod and records upstream's events on its owner.
-pub fn delete<O: Object>(owner: &O, pod: &Pod) -> Action {
+pub fn delete<O: BuiltInKind>(owner: &O, pod: &Pod) -> Action {
     Action::delete(pod)
         .ok_event(Event::normal(reference(owner), "SuccessfulDelete", format!("Deleted pod: {}", pod.name())))
         .err_event(Event::warning(reference(owner), "FailedDelete", "Error deleting: ").tail(Tail::Error))

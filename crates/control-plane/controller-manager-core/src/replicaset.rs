@@ -10,17 +10,17 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::release::Gate;
 use isopod_api::view::apps::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use isopod_api::view::core::{Pod, PodTemplateSpec, ReplicationController, ReplicationControllerStatus};
-use isopod_api::view::{Dict, Str, View as _};
+use isopod_api::view::{Str, StringMap, View as _};
 use jiff::Timestamp;
 
 use crate::claim::claim;
 use crate::labels;
-use crate::meta::{Meta, plus_seconds};
-use crate::plan::{Action, Object, Plan, Step};
+use crate::meta::plus_seconds;
+use crate::plan::{Action, Plan, Step};
 use crate::pod_backoff::{HeldPods, is_rejected};
 use crate::pods;
 
@@ -37,7 +37,7 @@ const NAME_PREFIX_MAX: usize = 58;
 const NAME_SUFFIX_LEN: usize = 5;
 
 /// An owner of identical pods: a ReplicaSet or a ReplicationController.
-pub trait Replicated: Object + Send + Sync + 'static {
+pub trait Replicated: BuiltInKind + Send + Sync + 'static {
     /// The desired replicas.
     fn replicas(&self) -> i64;
     /// Seconds a pod must be ready to count as available.
@@ -45,7 +45,7 @@ pub trait Replicated: Object + Send + Sync + 'static {
     /// Template of the pods.
     fn template(&self) -> Option<&PodTemplateSpec>;
     /// Whether a pod with these labels belongs to the owner.
-    fn selects(&self, labels: &Dict<Str>) -> bool;
+    fn selects(&self, labels: &StringMap<Str>) -> bool;
     /// Current status, in the ReplicaSet's form.
     fn current_status(&self) -> ReplicaSetStatus;
     /// The owner with a new status.
@@ -66,7 +66,7 @@ impl Replicated for ReplicaSet {
     fn template(&self) -> Option<&PodTemplateSpec> {
         self.spec().template().if_set()
     }
-    fn selects(&self, of: &Dict<Str>) -> bool {
+    fn selects(&self, of: &StringMap<Str>) -> bool {
         !labels::is_empty(self.spec().selector()) && labels::matches(self.spec().selector(), of)
     }
     fn current_status(&self) -> ReplicaSetStatus {
@@ -89,7 +89,7 @@ impl Replicated for ReplicationController {
     fn template(&self) -> Option<&PodTemplateSpec> {
         self.spec().template().if_set()
     }
-    fn selects(&self, of: &Dict<Str>) -> bool {
+    fn selects(&self, of: &StringMap<Str>) -> bool {
         !self.spec().selector().is_empty() && labels::includes(of, self.spec().selector())
     }
     fn current_status(&self) -> ReplicaSetStatus {

@@ -15,7 +15,7 @@ use isopod_api::view::{List, View};
 use isopod_api::{Value, json};
 use isopod_rules::devices::{PROTECTION, allocation, claim_name, claims_of, is_made_for, is_reserved_for};
 
-use crate::meta::{Meta, alive, controller_ref, dependent, non_empty, reference, set_annotation};
+use crate::meta::{alive, controller_ref, dependent, non_empty, reference, set_annotation};
 use crate::plan::{Action, Event, Guard, Outcome, PatchKind, Plan, Resource, Tail, Target};
 use crate::pods;
 

@@ -2,9 +2,9 @@
 
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::core::{ConfigMap, Namespace, NamespacePhase, ServiceAccount};
-use isopod_api::view::{Dict, Str, View};
+use isopod_api::view::{Str, StringMap, View};
 
-use crate::meta::{Meta, set_annotation};
+use crate::meta::set_annotation;
 use crate::plan::{Action, Plan, Tolerate};
 
 /// Name of the ConfigMap with the root CA.
@@ -40,7 +40,7 @@ pub fn root_ca(namespace: &Namespace, current: Option<&ConfigMap>, bundle: &str)
     if !is_active(namespace) {
         return plan;
     }
-    let data = Dict::<Str>::from_iter([(ROOT_CA_KEY, bundle)]);
+    let data = StringMap::<Str>::from_iter([(ROOT_CA_KEY, bundle)]);
     let Some(current) = current else {
         let mut map = ConfigMap::named(namespace.name(), ROOT_CA_NAME).with(ConfigMap::DATA, data);
         set_annotation(map.metadata_mut(), DESCRIPTION, DESCRIPTION_TEXT);

@@ -11,7 +11,7 @@ use isopod_api::view::meta::ObjectMeta;
 use isopod_api::view::networking::ServiceCIDR;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, plus_seconds, reference, time, until};
+use crate::meta::{plus_seconds, reference, time, until};
 use crate::node_ipam::Range;
 use crate::plan::{Action, Event, PatchKind, Plan, Step, Target, Tolerate};
 

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::release::Gate;
 use isopod_api::view::core::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimCondition, PersistentVolumeClaimPhase,
@@ -17,8 +17,8 @@ use isopod_api::view::{List, View};
 use isopod_rules::volumes::{claim_name, ephemeral_claim_name};
 use jiff::Timestamp;
 
-use crate::meta::{Meta, non_empty};
-use crate::plan::{Action, Object, Plan};
+use crate::meta::non_empty;
+use crate::plan::{Action, Plan};
 use crate::pods;
 
 /// The protection finalizer of PVCs.
@@ -32,7 +32,7 @@ pub const ATTRIBUTES_CLASS: &str = "kubernetes.io/vac-protection";
 const UNUSED: &str = "Unused";
 
 /// Removes the finalizer from a deleted object that is not in use, and adds it to a live object that lacks it.
-pub fn reconcile<K: Object>(object: &K, finalizer: &str, in_use: bool) -> Plan {
+pub fn reconcile<K: BuiltInKind>(object: &K, finalizer: &str, in_use: bool) -> Plan {
     let mut plan = Plan::nothing();
     let has = object.finalizers().contains(finalizer);
     let release = object.deleting() && has && !in_use;

@@ -4,7 +4,7 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{Secret, ServiceAccount};
 
-use crate::meta::{Meta, set_annotation};
+use crate::meta::set_annotation;
 use crate::plan::{Action, Plan, Tolerate};
 
 /// The type of these Secrets.

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use sha2::{Digest, Sha256};
 
-use crate::meta::Meta;
 use crate::plan::{Action, Plan, Step, Tolerate};
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::View;

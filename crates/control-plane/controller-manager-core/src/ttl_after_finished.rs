@@ -5,7 +5,7 @@ use isopod_api::view::batch::Job;
 use jiff::Timestamp;
 
 use crate::job::finished;
-use crate::meta::{Meta, alive, non_empty, plus_seconds, until};
+use crate::meta::{alive, non_empty, plus_seconds, until};
 use crate::plan::{Action, Plan, Propagation, Tolerate};
 
 /// Upstream's Job controller takes a second to see that a pod has ended, in which scripts read the pod and its log. The

@@ -5,8 +5,8 @@ use isopod_api::view::admissionregistration::{
     ExpressionWarning, TypeChecking, ValidatingAdmissionPolicy, ValidatingAdmissionPolicyStatus,
 };
 
-use crate::meta::Meta;
 use crate::plan::{Action, Plan};
+use isopod_api::kind::ApiObject;
 
 /// Whether a policy has changed since it was last type-checked.
 pub fn is_due(policy: &ValidatingAdmissionPolicy) -> bool {

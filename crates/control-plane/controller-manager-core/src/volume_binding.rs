@@ -11,7 +11,7 @@ mod volume;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::quantity::Quantity;
 use isopod_api::view::core::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase, PersistentVolumeClaimSpec,
@@ -21,8 +21,8 @@ use isopod_api::view::storage::StorageClass;
 use isopod_api::view::{OneOf, View};
 use isopod_rules::volumes::{PROVISIONED_BY, is_reserved_for, mismatch};
 
-use crate::meta::{Meta, non_empty, reference, set_annotation};
-use crate::plan::{Action, Event, Object, Plan};
+use crate::meta::{non_empty, reference, set_annotation};
+use crate::plan::{Action, Event, Plan};
 
 pub use volume::volume;
 
@@ -42,12 +42,12 @@ const IN_TREE: &str = "kubernetes.io/";
 /// How often the reason why a binding waits is reported again, because events expire.
 const RESYNC: Duration = Duration::from_secs(15);
 
-fn has(object: &impl Meta, annotation: &str) -> bool {
+fn has(object: &impl BuiltInKind, annotation: &str) -> bool {
     object.annotations().contains_key(annotation)
 }
 
 /// Reports why a binding waits.
-fn event_plan<K: Object>(
+fn event_plan<K: BuiltInKind>(
     object: &K,
     warning: bool,
     reason: &'static str,
@@ -66,7 +66,7 @@ fn event_plan<K: Object>(
 
 /// Keeps the annotation with the CSI driver that replaces an object's in-tree provisioner up to date. The first of the
 /// annotations `named_by` that is set names the provisioner.
-fn hand_over<K: Object>(object: &K, named_by: &[&str]) -> Option<Plan> {
+fn hand_over<K: BuiltInKind>(object: &K, named_by: &[&str]) -> Option<Plan> {
     let provisioner = named_by.iter().find_map(|name| object.annotations().get(name))?;
     let driver =
         Some(isopod_rules::csi_translation::driver_of(provisioner)).filter(|driver| *driver != provisioner);

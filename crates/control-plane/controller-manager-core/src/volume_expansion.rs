@@ -11,10 +11,10 @@ use isopod_api::quantity::Quantity;
 use isopod_api::view::core::{
     PersistentVolume, PersistentVolumeClaim, PersistentVolumeClaimPhase, PersistentVolumeClaimStatus,
 };
-use isopod_api::view::{Amount, Dict, View};
+use isopod_api::view::{QuantityString, StringMap, View};
 use isopod_rules::volumes::PROVISIONED_BY;
 
-use crate::meta::{Meta, key, reference};
+use crate::meta::{key, reference};
 use crate::plan::{Action, Event, PatchKind, Plan, Target};
 
 const STORAGE: &str = "storage";
@@ -22,7 +22,7 @@ const STORAGE: &str = "storage";
 const RESIZER: &str = "volume.kubernetes.io/storage-resizer";
 const EXTERNAL: &str = "ExternalExpanding";
 
-fn size(sizes: &Dict<Amount>) -> Quantity {
+fn size(sizes: &StringMap<QuantityString>) -> Quantity {
     sizes.entry(STORAGE).get().unwrap_or_default()
 }
 

@@ -11,7 +11,7 @@ use isopod_api::view::View;
 use isopod_api::view::authentication::{TokenRequest, TokenRequestSpec, TokenRequestStatus};
 use isopod_api::view::core::ServiceAccount;
 use isopod_client::connect::ConnectError;
-use isopod_client::{Api, Clock, KubeconfigTls, Servers};
+use isopod_client::{Api, Client, Clock, KubeconfigTls, Servers};
 use jiff::Timestamp;
 use kube::api::PostParams;
 use kube::client::Body;
@@ -40,8 +40,8 @@ enum Error {
 
 /// Creates clients that authenticate as service accounts.
 pub struct Accounts {
-    manager: kube::Client,
-    bare: kube::Client,
+    manager: Client,
+    bare: Client,
     clock: Arc<dyn Clock>,
     shutdown: CancellationToken,
 }
@@ -50,10 +50,7 @@ pub struct Accounts {
 ///
 /// # Errors
 /// The file is unreadable or names no server.
-pub async fn without_credentials(
-    kubeconfig: &Path,
-    server: Option<&str>,
-) -> Result<kube::Client, ConnectError> {
+pub async fn without_credentials(kubeconfig: &Path, server: Option<&str>) -> Result<Client, ConnectError> {
     let tls = KubeconfigTls::of(kubeconfig).map(KubeconfigTls::without_credentials);
     let mut config = isopod_client::load_kubeconfig(kubeconfig, server).await?;
     config.auth_info = kube::config::AuthInfo::default();
@@ -64,17 +61,12 @@ pub async fn without_credentials(
 impl Accounts {
     /// `manager` must be allowed to create service accounts and request tokens. `bare` connects to the same server
     /// without credentials.
-    pub fn new(
-        manager: kube::Client,
-        bare: kube::Client,
-        clock: Arc<dyn Clock>,
-        shutdown: CancellationToken,
-    ) -> Self {
+    pub fn new(manager: Client, bare: Client, clock: Arc<dyn Clock>, shutdown: CancellationToken) -> Self {
         Accounts { manager, bare, clock, shutdown }
     }
 
     /// A client for an account. Its first request creates the account if it is missing, and waits for a token.
-    pub fn client(&self, name: &str) -> kube::Client {
+    pub fn client(&self, name: &str) -> Client {
         if name == crate::names::SELF {
             return self.manager.clone();
         }
@@ -94,12 +86,12 @@ impl Accounts {
             used.cancel();
             send_with_token(bare.clone(), receive.clone(), rejected.clone(), request)
         });
-        kube::Client::new(service, NAMESPACE)
+        Client::new(service, NAMESPACE)
     }
 }
 
 async fn send_with_token(
-    bare: kube::Client,
+    bare: Client,
     mut token: watch::Receiver<Option<Arc<str>>>,
     rejected: Arc<Notify>,
     mut request: http::Request<Body>,
@@ -117,7 +109,7 @@ async fn send_with_token(
 }
 
 async fn keep_token(
-    manager: kube::Client,
+    manager: Client,
     name: &str,
     clock: &dyn Clock,
     send: &watch::Sender<Option<Arc<str>>>,
@@ -150,7 +142,7 @@ async fn keep_token(
 }
 
 /// Requests a token for a ServiceAccount, creating the account if needed. Returns the token and its expiry.
-async fn request_token(manager: &kube::Client, name: &str) -> Result<(Arc<str>, Timestamp), Error> {
+async fn request_token(manager: &Client, name: &str) -> Result<(Arc<str>, Timestamp), Error> {
     let accounts: Api<ServiceAccount> = Api::namespaced(manager.clone(), NAMESPACE);
     let account = ServiceAccount::named("", name);
     match accounts.create(&PostParams::default(), &account).await {
@@ -186,7 +178,7 @@ mod tests {
     type Log = Arc<Mutex<Vec<String>>>;
 
     /// Logs requests with their credentials, and issues one-hour tokens. The first token request fails.
-    fn api_server(log: &Log) -> kube::Client {
+    fn api_server(log: &Log) -> Client {
         let (log, tokens) = (log.clone(), AtomicU64::new(0));
         let service = tower::service_fn(move |request: Request<Body>| {
             let path = request.uri().path();
@@ -210,7 +202,7 @@ mod tests {
             let response = Response::builder().status(code).body(body.to_string()).unwrap();
             async move { Ok::<_, std::io::Error>(response) }
         });
-        kube::Client::new(service, "default")
+        Client::new(service, "default")
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use isopod_client::{Clock, Informers};
+use isopod_client::{Client, Clock, Informers};
 use isopod_controller_manager_core::plan::Resource;
 use jiff::Timestamp;
 use parking_lot::RwLock;
@@ -13,7 +13,7 @@ use crate::projection::Projections;
 
 /// Returns the client for a controller's service account, such as `deployment-controller`, so that each controller
 /// runs with least privilege.
-pub type Clients = Arc<dyn Fn(&str) -> kube::Client + Send + Sync>;
+pub type Clients = Arc<dyn Fn(&str) -> Client + Send + Sync>;
 
 /// Shared by all control loops.
 #[derive(Clone)]
@@ -50,7 +50,7 @@ impl Deletions {
 }
 
 impl Context {
-    pub(crate) fn client(&self, name: &str) -> kube::Client {
+    pub(crate) fn client(&self, name: &str) -> Client {
         (self.clients)(name)
     }
     pub(crate) fn now(&self) -> Timestamp {

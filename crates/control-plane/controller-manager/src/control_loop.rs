@@ -14,11 +14,10 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_backoff::Exponential;
-use isopod_client::{Change, Expectations, Informer, ObjectKey, WorkQueue};
-use isopod_controller_manager_core::meta::Meta;
-use isopod_controller_manager_core::plan::{ApiError, Object, Plan, Resource, Write};
+use isopod_client::{Change, Client, Expectations, Informer, ObjectKey, WorkQueue};
+use isopod_controller_manager_core::plan::{ApiError, Plan, Resource, Write};
 use parking_lot::Mutex;
 use tracing::debug;
 
@@ -152,12 +151,12 @@ impl ControlLoop {
     }
 
     /// Reconciles the objects of this kind.
-    pub(crate) fn of<K: Object>(&mut self, informer: &Informer<K>) {
+    pub(crate) fn of<K: BuiltInKind>(&mut self, informer: &Informer<K>) {
         self.of_delaying(informer, |_, _| Duration::ZERO);
     }
 
     /// Like [`Self::of`]; `delay` says how long to wait after an update, given the old and the new object.
-    pub(crate) fn of_delaying<K: Object>(
+    pub(crate) fn of_delaying<K: BuiltInKind>(
         &mut self,
         informer: &Informer<K>,
         delay: impl Fn(&K, &K) -> Duration + Send + Sync + 'static,
@@ -178,14 +177,14 @@ impl ControlLoop {
 
     /// Reconciles the objects of this kind, which count as settled only once the cache reflects this loop's writes to
     /// them. For controllers that record their progress in an object's status.
-    pub(crate) fn of_remembering<K: Object>(&mut self, informer: &Informer<K>) {
+    pub(crate) fn of_remembering<K: BuiltInKind>(&mut self, informer: &Informer<K>) {
         self.of(informer);
         self.remembers(informer);
     }
 
     /// A key counts as settled only once this cache reflects the updates and patches of the key's earlier passes. A
     /// change of a written object must queue the key.
-    pub(crate) fn remembers<K: Object>(&mut self, informer: &Informer<K>) {
+    pub(crate) fn remembers<K: BuiltInKind>(&mut self, informer: &Informer<K>) {
         let store = informer.store();
         let version = move |key: &ObjectKey| Some(store.get(key)?.resource_version().to_owned());
         self.own_writes.track(Resource::of::<K>(), version);
@@ -199,8 +198,8 @@ impl ControlLoop {
         informer: &Informer<K>,
         orphan: impl Fn(&WorkQueue<ObjectKey>, &K) + Send + Sync + 'static,
     ) where
-        O: Object,
-        K: Object,
+        O: BuiltInKind,
+        K: BuiltInKind,
     {
         self.relists.track(Resource::of::<K>(), informer.position());
         self.owned.insert(Resource::of::<K>());
@@ -249,7 +248,7 @@ impl ControlLoop {
     /// is retried like a failed write.
     pub(crate) fn run_with_reads<F>(
         self,
-        reconcile: impl Fn(ObjectKey, bool, kube::Client) -> F + Send + Sync + 'static,
+        reconcile: impl Fn(ObjectKey, bool, Client) -> F + Send + Sync + 'static,
     ) -> Running
     where
         F: Future<Output = Result<Plan, ApiError>> + Send + 'static,

@@ -72,7 +72,7 @@ impl Mapper {
     /// The preferred resource of a kind. An unknown kind repeats discovery.
     pub(crate) async fn find(
         &self,
-        client: &kube::Client,
+        client: &isopod_client::Client,
         group: &str,
         kind: &str,
     ) -> Result<Option<ServedResource>, kube::Error> {
@@ -96,7 +96,7 @@ impl Mapper {
 }
 
 /// Uses aggregated discovery, or legacy discovery where that is not served.
-pub(crate) async fn discover(client: &kube::Client) -> Result<DiscoveryResult, kube::Error> {
+pub(crate) async fn discover(client: &isopod_client::Client) -> Result<DiscoveryResult, kube::Error> {
     match aggregated(client).await {
         Ok(found) if !found.resources.is_empty() => Ok(found),
         Ok(_) => legacy(client).await,
@@ -108,7 +108,7 @@ pub(crate) async fn discover(client: &kube::Client) -> Result<DiscoveryResult, k
     }
 }
 
-async fn aggregated(client: &kube::Client) -> Result<DiscoveryResult, kube::Error> {
+async fn aggregated(client: &isopod_client::Client) -> Result<DiscoveryResult, kube::Error> {
     let (core, groups) =
         tokio::try_join!(client.list_core_api_versions_aggregated(), client.list_api_groups_aggregated())?;
     let mut found = DiscoveryResult::default();
@@ -147,8 +147,8 @@ fn add_group(found: &mut DiscoveryResult, group: APIGroupDiscovery) {
     }
 }
 
-async fn legacy(client: &kube::Client) -> Result<DiscoveryResult, kube::Error> {
-    let discovery = kube::Discovery::new(client.clone()).run().await?;
+async fn legacy(client: &isopod_client::Client) -> Result<DiscoveryResult, kube::Error> {
+    let discovery = kube::Discovery::new(client.clone().into()).run().await?;
     let mut found = DiscoveryResult::default();
     for group in discovery.groups() {
         let mut seen = BTreeSet::new();

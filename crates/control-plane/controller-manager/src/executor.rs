@@ -9,7 +9,7 @@ use isopod_api::codec::outline;
 use isopod_api::view::View;
 use isopod_api::view::meta::ObjectMeta;
 use isopod_client::write::Reply;
-use isopod_client::{EventRecorder, EventType};
+use isopod_client::{Client, EventRecorder, EventType};
 use isopod_controller_manager_core::plan::{
     Action, ApiError, Event, Guard, Observation, Outcome, Plan, Step, Tail, Write,
 };
@@ -66,17 +66,17 @@ impl SyncResult {
 
 /// Applies plans as one identity.
 pub(crate) struct Executor {
-    client: kube::Client,
+    client: Client,
     recorder: EventRecorder,
 }
 
 impl Executor {
-    pub(crate) fn new(client: kube::Client, component: &str) -> Self {
+    pub(crate) fn new(client: Client, component: &str) -> Self {
         let recorder = EventRecorder::new(client.clone(), component, "");
         Self { client, recorder }
     }
 
-    pub(crate) fn client(&self) -> &kube::Client {
+    pub(crate) fn client(&self) -> &Client {
         &self.client
     }
 
@@ -275,7 +275,7 @@ mod tests {
             *response.status_mut() = http::StatusCode::NOT_FOUND;
             std::future::ready(Ok::<_, std::convert::Infallible>(response))
         });
-        let executor = Executor::new(kube::Client::new(server, "d"), "test");
+        let executor = Executor::new(Client::new(server, "d"), "test");
         let pod =
             |name: &str| Pod::from_json(json!({"metadata": {"namespace": "d", "name": name, "uid": name}}));
         for (guarded, fails) in [("written", false), ("owner", true)] {
@@ -302,7 +302,7 @@ mod tests {
             *response.status_mut() = code;
             std::future::ready(Ok::<_, std::convert::Infallible>(response))
         });
-        let executor = Executor::new(kube::Client::new(server, "d"), "test");
+        let executor = Executor::new(Client::new(server, "d"), "test");
         let pod = Pod::from_json(json!({"metadata": {"namespace": "d", "generateName": "p-"}}));
         let create = Action::create(&pod).tolerating(Tolerate { terminating: true, ..Tolerate::default() });
         let plan = Plan { steps: vec![Step::SlowStart(vec![create; 10])], ..Plan::nothing() };

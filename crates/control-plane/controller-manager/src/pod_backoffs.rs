@@ -3,10 +3,9 @@
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::core::{Node, Pod};
 use isopod_client::{Change, Informer, ObjectKey, WorkQueue};
-use isopod_controller_manager_core::plan::Object;
 use isopod_controller_manager_core::pod_backoff::{Decision, PodBackoff, Relief, SlotOf};
 use isopod_controller_manager_core::pods::node;
 use jiff::Timestamp;
@@ -46,7 +45,7 @@ impl State {
 impl PodBackoffs {
     /// Follows the pods of owners of kind `O`. Call it before [`ControlLoop::owns`], so that a failure is recorded
     /// before it wakes the owner.
-    pub(crate) fn follow<O: Object>(
+    pub(crate) fn follow<O: BuiltInKind>(
         context: &Context,
         control: &mut ControlLoop,
         pods: &Informer<Pod>,
@@ -85,7 +84,7 @@ impl PodBackoffs {
         all
     }
 
-    pub(crate) fn decide<O: Object>(
+    pub(crate) fn decide<O: BuiltInKind>(
         &self,
         key: &ObjectKey,
         owner: &O,

@@ -14,7 +14,6 @@ use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::selector::LabelSelector;
 use isopod_api::view::core::{Node, Pod};
 use isopod_client::{Change, Store};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::node_summary::NodeSummary;
 use isopod_controller_manager_core::pod_labels::PodLabels;
 use parking_lot::{Mutex, RwLock};

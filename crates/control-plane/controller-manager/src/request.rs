@@ -89,14 +89,17 @@ fn read(path: String, accept: &str) -> Request<Vec<u8>> {
 }
 
 /// Reads an object's metadata from the API server.
-pub(crate) async fn metadata(client: &kube::Client, target: &Target) -> Result<ObjectMeta, ApiError> {
+pub(crate) async fn metadata(
+    client: &isopod_client::Client,
+    target: &Target,
+) -> Result<ObjectMeta, ApiError> {
     let found: WithMeta = client.request(read(path(target, None), PARTIAL)).await.map_err(error)?;
     Ok(found.metadata)
 }
 
 /// Lists the metadata of a collection from the API server.
 pub(crate) async fn metadata_list(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     target: &Target,
 ) -> Result<Vec<ObjectMeta>, ApiError> {
     let found: ListOfMeta = client.request(read(path(target, None), PARTIAL_LIST)).await.map_err(error)?;
@@ -122,7 +125,7 @@ impl MetadataPage {
 /// If that token has expired, the page is empty and has a token that continues in the current state of the collection.
 /// The pages therefore need not be one snapshot.
 pub(crate) async fn metadata_page(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     resource: &Resource,
     limit: usize,
     token: Option<&str>,
@@ -133,7 +136,7 @@ pub(crate) async fn metadata_page(
 
 /// Like [`metadata_page`], for a collection that may be that of one namespace.
 pub(crate) async fn metadata_page_of(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     collection: &Target,
     limit: usize,
     token: Option<&str>,
@@ -160,7 +163,7 @@ pub(crate) async fn metadata_page_of(
 
 /// Sends GET to a path with a query.
 pub(crate) async fn get<K: serde::de::DeserializeOwned>(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     mut path: String,
     query: &[(&str, String)],
 ) -> Result<K, ApiError> {
@@ -175,7 +178,7 @@ pub(crate) async fn get<K: serde::de::DeserializeOwned>(
 
 /// Reads an object from the API server.
 pub(crate) async fn object<K: serde::de::DeserializeOwned>(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     target: &Target,
 ) -> Result<K, ApiError> {
     client.request(read(path(target, None), "application/json")).await.map_err(error)
@@ -184,7 +187,7 @@ pub(crate) async fn object<K: serde::de::DeserializeOwned>(
 /// Reads the `scale` subresource of an object.
 ///
 /// An extension API server may send anything, and a view would read a malformed count as zero replicas.
-pub(crate) async fn scale(client: &kube::Client, target: &Target) -> Result<Scale, ApiError> {
+pub(crate) async fn scale(client: &isopod_client::Client, target: &Target) -> Result<Scale, ApiError> {
     let scale: Scale = get(client, path(target, Some("scale")), &[]).await?;
     let Some(part) = malformed_part(&scale) else { return Ok(scale) };
     let cause = serde::de::Error::custom(format!("invalid {part}, expected an autoscaling/v1 Scale"));
@@ -214,7 +217,7 @@ fn malformed_part(scale: &Scale) -> Option<&'static str> {
 
 /// Reads a namespaced object from the API server; `None` if it does not exist.
 pub(crate) async fn find<K: BuiltInKind>(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     namespace: &str,
     name: &str,
 ) -> Result<Option<K>, ApiError> {
@@ -231,7 +234,7 @@ pub(crate) async fn find<K: BuiltInKind>(
 
 /// Lists the objects of a namespace from the API server.
 pub(crate) async fn list<K: BuiltInKind>(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     namespace: &str,
     query: &[(&str, String)],
 ) -> Result<Vec<K>, ApiError> {
@@ -244,7 +247,11 @@ pub(crate) async fn list<K: BuiltInKind>(
 }
 
 /// Reads the OpenAPI document of a group version.
-pub(crate) async fn described(client: &kube::Client, group: &str, version: &str) -> Result<Value, ApiError> {
+pub(crate) async fn described(
+    client: &isopod_client::Client,
+    group: &str,
+    version: &str,
+) -> Result<Value, ApiError> {
     let mut path = "/openapi/v3/apis/".to_owned();
     push_segment(&mut path, group);
     path.push('/');
@@ -261,7 +268,7 @@ fn policy(propagation: Propagation) -> &'static str {
 }
 
 /// Carries out a write.
-pub(crate) async fn send(client: &kube::Client, write: &Write) -> Result<Reply, ApiError> {
+pub(crate) async fn send(client: &isopod_client::Client, write: &Write) -> Result<Reply, ApiError> {
     let object = match write {
         Write::Create { body, .. } | Write::Update { body, .. } => Some(body.value()),
         Write::Patch { .. } | Write::Delete { .. } | Write::DeleteCollection { .. } => None,
@@ -356,7 +363,7 @@ mod tests {
                 "message": "too old", "metadata": {"continue": token}});
             http::Response::builder().status(410).body(status.to_string())
         });
-        let client = kube::Client::new(service, "default");
+        let client = isopod_client::Client::new(service, "default");
         let secrets = Resource { group: String::new(), version: "v1".into(), plural: "secrets".into() };
         let page = metadata_page(&client, &secrets, 2, Some("old")).await.expect("a page");
         assert_eq!((page.objects().count(), page.metadata.continue_()), (0, "new"));

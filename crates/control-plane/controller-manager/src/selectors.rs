@@ -5,16 +5,15 @@
 
 use std::sync::Arc;
 
+use isopod_api::kind::BuiltInKind;
 use isopod_api::view::apps::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use isopod_api::view::batch::Job;
 use isopod_api::view::core::{ReplicationController, Service};
 use isopod_api::view::meta::LabelSelector;
 use isopod_api::view::policy::PodDisruptionBudget;
-use isopod_api::view::{Dict, Str, View};
+use isopod_api::view::{Str, StringMap, View};
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_client::{Informer, ObjectKey, Store, WorkQueue};
-use isopod_controller_manager_core::meta::Meta;
-use isopod_controller_manager_core::plan::Object;
 use isopod_controller_manager_core::{endpointslice, labels};
 
 /// Index of the objects with a selector.
@@ -24,12 +23,12 @@ const ORPHANS: &str = "orphans";
 
 /// The two forms of a selector.
 pub(crate) enum Selector<'a> {
-    Pairs(&'a Dict<Str>),
+    Pairs(&'a StringMap<Str>),
     Terms(&'a LabelSelector),
 }
 
 impl Selector<'_> {
-    fn matches(&self, of: &Dict<Str>) -> bool {
+    fn matches(&self, of: &StringMap<Str>) -> bool {
         match self {
             Self::Pairs(pairs) => labels::includes(of, pairs),
             Self::Terms(terms) => labels::matches(terms, of),
@@ -50,7 +49,7 @@ fn pair(namespace: &str, (key, value): (&str, &str)) -> String {
     [namespace, "/", key, "=", value].concat()
 }
 
-fn values(object: &impl Meta) -> Vec<String> {
+fn values(object: &impl BuiltInKind) -> Vec<String> {
     let (namespace, labels) = (object.namespace(), object.labels());
     let mut values = Vec::with_capacity(labels.len() + 1);
     values.extend(labels.iter().map(|label| pair(namespace, label)));
@@ -59,7 +58,7 @@ fn values(object: &impl Meta) -> Vec<String> {
 }
 
 /// A kind that selects other objects by their labels.
-pub(crate) trait Selecting: Object {
+pub(crate) trait Selecting: BuiltInKind {
     /// `None` if it selects nothing.
     fn selector(&self) -> Option<Selector<'_>>;
 }
@@ -117,7 +116,7 @@ impl<O: Selecting> Selectors<O> {
     }
 
     /// Those that select `object`, sorted by name.
-    pub(crate) fn selecting(&self, object: &impl Meta) -> Vec<Arc<O>> {
+    pub(crate) fn selecting(&self, object: &impl BuiltInKind) -> Vec<Arc<O>> {
         if self.0.is_empty() {
             return Vec::new();
         }
@@ -129,7 +128,7 @@ impl<O: Selecting> Selectors<O> {
     }
 
     /// Queues those that select `object`.
-    pub(crate) fn wake(&self, queue: &WorkQueue<ObjectKey>, object: &impl Meta) {
+    pub(crate) fn wake(&self, queue: &WorkQueue<ObjectKey>, object: &impl BuiltInKind) {
         for owner in self.selecting(object) {
             queue.add(ObjectKey::new(owner.namespace(), owner.name()));
         }
@@ -137,7 +136,7 @@ impl<O: Selecting> Selectors<O> {
 }
 
 /// Queues the owners whose selector matches an object without a controller.
-pub(crate) fn wake_adopters<O: Selecting, K: Meta>(
+pub(crate) fn wake_adopters<O: Selecting, K: BuiltInKind>(
     owners: &Informer<O>,
 ) -> impl Fn(&WorkQueue<ObjectKey>, &K) + use<O, K> {
     let owners = Selectors::of(owners);
@@ -145,14 +144,14 @@ pub(crate) fn wake_adopters<O: Selecting, K: Meta>(
 }
 
 /// Adds the indexes that [`candidates`] needs.
-pub(crate) fn index_owners<K: Object>(informer: &Informer<K>) {
+pub(crate) fn index_owners<K: BuiltInKind>(informer: &Informer<K>) {
     informer.add_index(BY_CONTROLLER_UID, controller_uid);
     informer
         .add_index(ORPHANS, |object: &K| if object.controller().is_none() { values(object) } else { vec![] });
 }
 
 /// What an owner controls, and the orphans of its namespace that its selector may match.
-pub(crate) fn candidates<K: Object, O: Selecting>(store: &Store<K>, owner: &O) -> Vec<Arc<K>> {
+pub(crate) fn candidates<K: BuiltInKind, O: Selecting>(store: &Store<K>, owner: &O) -> Vec<Arc<K>> {
     let mut found = store.by_index(BY_CONTROLLER_UID, owner.uid());
     if let Some(selector) = owner.selector() {
         found.extend(store.by_index(ORPHANS, &selector.value(owner.namespace())));

@@ -7,10 +7,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use isopod_api::kind::BuiltInKind;
 use isopod_api::view::View as _;
 use isopod_api::view::core::{Pod, PodSpec};
 use isopod_client::{Change, Informer, ObjectKey};
-use isopod_controller_manager_core::plan::{Action, Object, Plan, Resource, Write};
+use isopod_controller_manager_core::plan::{Action, Plan, Resource, Write};
 use isopod_controller_manager_core::pods::is_ready;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -30,7 +31,7 @@ pub(crate) fn is_ready_at_once(spec: &PodSpec) -> bool {
 
 impl Trials {
     /// For the pods that `O` owns. It must precede the handler that queues their owner.
-    pub(crate) fn follow<O: Object>(control: &mut ControlLoop, pods: &Informer<Pod>) -> Self {
+    pub(crate) fn follow<O: BuiltInKind>(control: &mut ControlLoop, pods: &Informer<Pod>) -> Self {
         let trials = Self::default();
         let shared = trials.clone();
         control.on(pods, move |_, change| {

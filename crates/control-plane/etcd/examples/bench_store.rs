@@ -3,6 +3,7 @@
 //! The same client code runs against the in-process engine, the engine over loopback gRPC, three members, and
 //! `/usr/bin/etcd` if it is installed. All fsync to the same disk, and results depend on it: compare columns, not
 //! machines.
+#![allow(clippy::disallowed_types, reason = "a benchmark")]
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

@@ -3,11 +3,13 @@
 
 use std::net::IpAddr;
 
+use isopod_api::json;
 use isopod_api::keys::{self, LOCAL_PROVISIONER};
+use isopod_api::kind::ApiObject;
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{ConfigMap, Service, ServiceSpec};
 use isopod_api::view::networking::IngressClass;
-use isopod_api::{Object, json};
 use jiff::Timestamp;
 use uuid::Uuid;
 
@@ -41,20 +43,20 @@ const K3S_IMPORTS: &str = "import /etc/coredns/custom/";
 pub(crate) fn replace_dns(objects: &mut Objects, notes: &mut Vec<String>) -> Result<Option<IpAddr>, Error> {
     const REASON: &str = "The built-in DNS server replaces CoreDNS, at the same address.";
     let Some(mut service) = objects.get("", "Service", SYSTEM, DNS) else { return Ok(None) };
-    let address = service.view::<Service>().spec().cluster_ip().parse().ok();
+    let address = service.json().view::<Service>().spec().cluster_ip().parse().ok();
     // Another DNS server keeps its Service, which the built-in one then leaves alone.
     if !objects.remove(APPS, "Deployment", SYSTEM, "coredns", REASON) {
         return Ok(address);
     }
-    service.view_mut::<Service>().spec_mut().remove(ServiceSpec::SELECTOR);
+    service.json_mut().view_mut::<Service>().spec_mut().remove(ServiceSpec::SELECTOR);
     objects.put(&service, REASON)?;
     objects.remove("", "Endpoints", SYSTEM, DNS, REASON);
     for slice in objects.list("discovery.k8s.io", "EndpointSlice") {
-        if slice.namespace() == SYSTEM && slice.label("kubernetes.io/service-name") == Some(DNS) {
+        if slice.namespace() == SYSTEM && slice.labels().get("kubernetes.io/service-name") == Some(DNS) {
             objects.remove("discovery.k8s.io", "EndpointSlice", SYSTEM, slice.name(), REASON);
         }
     }
-    let map = objects.get("", "ConfigMap", SYSTEM, "coredns").unwrap_or_default();
+    let map = objects.get("", "ConfigMap", SYSTEM, "coredns").map(AnyObject::into_json).unwrap_or_default();
     let custom = custom_directives(map.view::<ConfigMap>().data().entry("Corefile").text());
     if !custom.is_empty() {
         notes.push(format!(
@@ -104,17 +106,19 @@ pub(crate) fn keep_default_storage_class(objects: &mut Objects, now: Timestamp) 
         "provisioner": LOCAL_PROVISIONER, "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer",
         "allowVolumeExpansion": true,
     });
-    objects.put(&Object(class), "isopod's own StorageClass does not become the default.")
+    objects.put(&AnyObject::from_json(class), "isopod's own StorageClass does not become the default.")
 }
 
 /// Turns off the defaults of `isopod server` that would get in the way of existing objects.
 pub(crate) fn adjust_defaults(objects: &Objects, settings: &mut Settings) {
-    let is_foreign =
-        |class: &Object| !class.view::<IngressClass>().spec().controller().starts_with(keys::PREFIX);
+    let is_foreign = |class: &AnyObject| {
+        !class.json().view::<IngressClass>().spec().controller().starts_with(keys::PREFIX)
+    };
     if !settings.has("ingress") && objects.list("networking.k8s.io", "IngressClass").iter().any(is_foreign) {
         settings.set("ingress", false);
     }
-    let has_external_ips = |service: &Object| !service.view::<Service>().spec().external_ips().is_empty();
+    let has_external_ips =
+        |service: &AnyObject| !service.json().view::<Service>().spec().external_ips().is_empty();
     let is_enabled = settings.0.get("enable-admission-plugins").is_some_and(|names| {
         names.iter().flat_map(|list| list.split(',')).any(|name| name == "DenyServiceExternalIPs")
     });

@@ -6,6 +6,8 @@
 //! - The source is only ever opened for reading, so that going back is starting it again.
 //! - Everything that can be refused is refused before the first write.
 //! - A data directory that is not complete has a marker, and [no server starts in it](refuse_unfinished).
+//!
+//! An import never changes its source, and refuses an unsuitable source before it writes anything.
 
 #![warn(missing_docs)]
 

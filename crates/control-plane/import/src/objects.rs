@@ -7,8 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use isopod_api::facts::{self, ResourceFacts};
+use isopod_api::kind::ApiObject;
 use isopod_api::stored::{self, IpFamily};
-use isopod_api::{Object, Value, object};
+use isopod_api::view::AnyObject;
+use isopod_api::view::View;
+use isopod_api::{Value, object};
 use isopod_apiserver::registry::encryption::{self, Encryption, EncryptionError};
 use isopod_etcd::snapshot::{Contents, Entry};
 
@@ -63,8 +66,8 @@ pub(crate) struct Change {
 }
 
 impl Header {
-    fn of(object: &Object) -> Self {
-        let owners = object.metadata().owner_references().iter();
+    fn of(object: &AnyObject) -> Self {
+        let owners = object.meta().owner_references().iter();
         Self {
             group: object::split_api_version(object.api_version()).0.to_owned(),
             kind: object.kind().to_owned(),
@@ -156,7 +159,7 @@ impl Objects {
         Ok(objects)
     }
 
-    fn decode(&self, key: &str, value: &[u8]) -> Result<Option<Object>, Error> {
+    fn decode(&self, key: &str, value: &[u8]) -> Result<Option<AnyObject>, Error> {
         let Some(resource) = Resource::of(key) else { return Ok(None) };
         let failed =
             |reason: &dyn ToString| Error::Object { key: key.to_owned(), reason: reason.to_string() };
@@ -168,8 +171,9 @@ impl Objects {
             None if encryption::is_encrypted(value) => return Err(failed(&EncryptionError::NoKey)),
             None => None,
         };
-        let object =
-            Object(resource.decode(plain.as_deref().unwrap_or(value)).map_err(|error| failed(&error))?);
+        let object = AnyObject::from_json(
+            resource.decode(plain.as_deref().unwrap_or(value)).map_err(|error| failed(&error))?,
+        );
         // The store has no checksums, but most damage that leaves an object readable would change this.
         if object.name().is_empty() || !key.ends_with(object.name()) {
             return Err(failed(&format!("it has the name {:?}", object.name())));
@@ -187,18 +191,18 @@ impl Objects {
         self.headers().find(|(_, header)| is_it(header)).map(|(key, _)| key.clone())
     }
 
-    fn object(&self, key: &str) -> Option<Object> {
+    fn object(&self, key: &str) -> Option<AnyObject> {
         self.decode(key, &self.by_key.get(key)?.entry.value).expect("decoded before")
     }
 
     /// All objects of a kind. The group of the core API is empty.
-    pub fn list(&self, group: &str, kind: &str) -> Vec<Object> {
+    pub fn list(&self, group: &str, kind: &str) -> Vec<AnyObject> {
         let keys = self.headers().filter(|(_, header)| header.kind == kind && header.group == group);
         keys.filter_map(|(key, _)| self.object(key)).collect()
     }
 
     /// One object. The namespace of a cluster-scoped one is empty.
-    pub fn get(&self, group: &str, kind: &str, namespace: &str, name: &str) -> Option<Object> {
+    pub fn get(&self, group: &str, kind: &str, namespace: &str, name: &str) -> Option<AnyObject> {
         self.object(&self.find(group, kind, namespace, name)?)
     }
 
@@ -226,7 +230,7 @@ impl Objects {
     ///
     /// # Errors
     /// The object cannot be encrypted, or is not valid.
-    pub fn put(&mut self, object: &Object, reason: &str) -> Result<(), Error> {
+    pub fn put(&mut self, object: &AnyObject, reason: &str) -> Result<(), Error> {
         let header = Header::of(object);
         let failed = |reason: String| Error::Object { key: header.label(), reason };
         let existing = self.find(&header.group, &header.kind, &header.namespace, &header.name);
@@ -236,9 +240,9 @@ impl Objects {
         let (group, plural) = resource.group_and_plural();
         let value = match self.encryption.as_ref().and_then(|(parsed, _)| parsed.of(group, plural)) {
             Some(transformer) => {
-                transformer.seal(&key, object.0.to_json()).map_err(|error| failed(error.to_string()))?
+                transformer.seal(&key, object.json().to_json()).map_err(|error| failed(error.to_string()))?
             }
-            None => object.0.to_json(),
+            None => object.json().to_json(),
         };
         self.decode(&key, &value)?;
         self.revision += 1;
@@ -294,7 +298,7 @@ impl Objects {
 }
 
 /// The key of an object of a built-in kind.
-fn built_in_key(object: &Object) -> Option<String> {
+fn built_in_key(object: &AnyObject) -> Option<String> {
     let (group, version) = object::split_api_version(object.api_version());
     let facts = facts::builtin().resource_of_kind(group, version, object.kind())?;
     let separator = if facts.namespaced { "/" } else { "" };
@@ -307,7 +311,7 @@ impl Objects {
     pub(crate) fn of(objects: &[Value]) -> Self {
         let mut all = Self::new(Contents { revision: 1, entries: Vec::new() }, None).expect("an empty store");
         for object in objects {
-            all.put(&Object(object.clone()), "").expect("a valid object");
+            all.put(&AnyObject::from_json(object.clone()), "").expect("a valid object");
         }
         all.changes.clear();
         all

@@ -4,9 +4,11 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
-use isopod_api::Object;
+use isopod_api::kind::ApiObject;
 use isopod_api::release::Release;
 use isopod_api::release::cluster::ClusterVersion;
+use isopod_api::view::AnyObject;
+use isopod_api::view::View;
 use isopod_api::view::core::{ConfigMap, Node, Service};
 use jiff::Timestamp;
 
@@ -111,13 +113,13 @@ fn check_same_cluster(cluster: &Cluster) -> Result<(), Error> {
     };
     let trusted = cluster.objects.get("", "ConfigMap", SYSTEM, "kube-root-ca.crt");
     if trusted.is_some_and(|map| {
-        !cluster.credentials.serving_ca.is_in(map.view::<ConfigMap>().data().entry("ca.crt").text())
+        !cluster.credentials.serving_ca.is_in(map.json().view::<ConfigMap>().data().entry("ca.crt").text())
     }) {
         return Err(Error::Refused(format!(
             "{datastore} belongs to another cluster: its pods do not trust the CA on this machine"
         )));
     }
-    let address = service.view::<Service>().spec().cluster_ip();
+    let address = service.json().view::<Service>().spec().cluster_ip();
     let has_it = |range: &IpNet| address.parse().is_ok_and(|ip: IpAddr| range.contains(&ip));
     if !cluster.service_cidrs.first().is_some_and(has_it) {
         return Err(Error::Refused(format!(
@@ -128,11 +130,11 @@ fn check_same_cluster(cluster: &Cluster) -> Result<(), Error> {
     Ok(())
 }
 
-fn own_node(cluster: &Cluster) -> Result<Object, Error> {
+fn own_node(cluster: &Cluster) -> Result<AnyObject, Error> {
     let (name, nodes) = (&cluster.node_name, cluster.objects.list("", "Node"));
     for node in &nodes {
         // The fields of a later version would be lost at the next write of each object.
-        let version = node.view::<Node>().status().node_info().kubelet_version();
+        let version = node.json().view::<Node>().status().node_info().kubelet_version();
         let own = ClusterVersion::UNRECORDED.release;
         if Release::of_version(version) > Some(own) {
             return Err(Error::Refused(format!(
@@ -145,9 +147,9 @@ fn own_node(cluster: &Cluster) -> Result<Object, Error> {
     }
     // A control plane without a kubelet has none.
     if nodes.is_empty() || cluster.settings.has("disable-agent") {
-        return Ok(Object::default());
+        return Ok(AnyObject::from_json(isopod_api::Value::Null));
     }
-    let names: Vec<&str> = nodes.iter().map(Object::name).collect();
+    let names: Vec<&str> = nodes.iter().map(AnyObject::name).collect();
     Err(Error::Refused(format!(
         "this machine is configured as the node {name:?}, but the cluster's nodes are: {}",
         names.join(", ")
@@ -158,7 +160,7 @@ fn note_other_nodes(cluster: &mut Cluster) {
     let mut others = cluster.objects.list("", "Node");
     others.retain(|node| node.name() != cluster.node_name);
     let (servers, workers): (Vec<_>, Vec<_>) =
-        others.iter().partition(|node| node.label("node-role.kubernetes.io/control-plane").is_some());
+        others.iter().partition(|node| node.labels().get("node-role.kubernetes.io/control-plane").is_some());
     for (nodes, what, advice) in [
         (
             servers,
@@ -171,7 +173,7 @@ fn note_other_nodes(cluster: &mut Cluster) {
             "Their Services and pod network stop working. Stop them, and join them as agents",
         ),
     ] {
-        let names: Vec<&str> = nodes.into_iter().map(Object::name).collect();
+        let names: Vec<&str> = nodes.into_iter().map(AnyObject::name).collect();
         if !names.is_empty() {
             let note = format!("The other {what}: {}. {advice} under the same names.", names.join(", "));
             cluster.not_carried_over.push(note);

@@ -2,9 +2,10 @@
 //!
 //! The import deletes nothing, but the source's uninstaller does, and it knows nothing of the new cluster.
 
+use isopod_api::kind::ApiObject;
+use isopod_api::view::View;
 use std::path::{Path, PathBuf};
 
-use isopod_api::view::View;
 use isopod_api::view::core::Pod;
 
 use crate::cluster::Cluster;
@@ -55,11 +56,13 @@ fn used_in_place(cluster: &Cluster) -> Vec<String> {
     let is_deleted = |path: &&str| directories.iter().any(|directory| Path::new(path).starts_with(directory));
     let mut used = Vec::new();
     for volume in cluster.objects.list("", "PersistentVolume") {
-        let path = volumes::path_of(volume.view()).filter(is_deleted);
-        used.extend(path.map(|path| format!("{path} (the volume of {})", volumes::label(volume.view()))));
+        let path = volumes::path_of(volume.json().view()).filter(is_deleted);
+        used.extend(
+            path.map(|path| format!("{path} (the volume of {})", volumes::label(volume.json().view()))),
+        );
     }
     for pod in cluster.objects.list("", "Pod") {
-        let volumes = pod.view::<Pod>().spec().volumes().iter();
+        let volumes = pod.json().view::<Pod>().spec().volumes().iter();
         let paths = volumes
             .filter_map(|volume| volume.host_path().if_set())
             .map(|source| source.path())

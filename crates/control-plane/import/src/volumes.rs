@@ -7,14 +7,16 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use isopod_api::keys::{self, IGNORE_FS_GROUP, LOCAL_PROVISIONER};
+use isopod_api::kind::ApiObject;
 use isopod_api::local_directory::DirectoryState;
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{
     ConfigMap, HostPathVolumeSource, LocalVolumeSource, NodeSelector, PersistentVolume,
     PersistentVolumePhase, PersistentVolumeSpec,
 };
 use isopod_api::view::storage::{StorageClass, VolumeBindingMode};
-use isopod_api::{Object, Value, json};
+use isopod_api::{Value, json};
 
 use crate::addons::APPS;
 use crate::error::Error;
@@ -60,28 +62,28 @@ pub(crate) fn path_of(volume: &PersistentVolume) -> Option<&str> {
 }
 
 /// Whether the PV's node affinity names this Node, by its host name label or its name.
-fn is_on(volume: &PersistentVolume, node: &Object) -> bool {
+fn is_on(volume: &PersistentVolume, node: &AnyObject) -> bool {
     let term = volume.spec().node_affinity().required().node_selector_terms().first().unwrap_or_default();
     let value = [term.match_expressions(), term.match_fields()]
         .into_iter()
         .find_map(|requirements| requirements.first()?.values().first());
-    value.is_some_and(|value| value == node.name() || Some(value) == node.label(HOSTNAME))
+    value.is_some_and(|value| value == node.name() || Some(value) == node.labels().get(HOSTNAME))
 }
 
 /// Rewrites the PVs on `node` and the StorageClasses, and returns the directories to copy into `data_dir`.
 pub(crate) fn adopt(
     objects: &mut Objects,
-    node: &Object,
+    node: &AnyObject,
     (root, data_dir): (&Root, &Path),
     notes: &mut Vec<String>,
 ) -> Result<Vec<Volume>, Error> {
     let (mut volumes, mut elsewhere) = (Vec::new(), Vec::new());
     for mut volume in objects.list("", "PersistentVolume") {
-        if volume.annotation(PROVISIONED_BY) != Some(LOCAL_PATH) {
+        if volume.annotations().get(PROVISIONED_BY) != Some(LOCAL_PATH) {
             continue;
         }
-        let (name, label) = (volume.name().to_owned(), label(volume.view()));
-        let Some(path) = path_of(volume.view()).filter(|_| is_on(volume.view(), node)) else {
+        let (name, label) = (volume.name().to_owned(), label(volume.json().view()));
+        let Some(path) = path_of(volume.json().view()).filter(|_| is_on(volume.json().view(), node)) else {
             elsewhere.push(label);
             continue;
         };
@@ -99,26 +101,31 @@ pub(crate) fn adopt(
                 from,
                 to: to.clone(),
             });
-        } else if volume.view::<PersistentVolume>().status().phase() == PersistentVolumePhase::Bound {
+        } else if volume.json().view::<PersistentVolume>().status().phase() == PersistentVolumePhase::Bound {
             return Err(Error::Refused(format!(
                 "{}, the volume of {label}, is missing: mount its disk, or create the directory to continue with an \
                  empty volume",
                 from.display()
             )));
         } else {
-            volume.metadata_mut().annotations_mut().insert(keys::DIRECTORY, DirectoryState::Pending.as_str());
+            volume.meta_mut().annotations_mut().insert(keys::DIRECTORY, DirectoryState::Pending.as_str());
         }
-        let on_node = json!({"key": HOSTNAME, "operator": "In", "values": [node.label(HOSTNAME).unwrap_or(node.name())]});
-        if volume.view_mut::<PersistentVolume>().spec_mut().remove(PersistentVolumeSpec::HOST_PATH).is_some()
+        let on_node = json!({"key": HOSTNAME, "operator": "In", "values": [node.labels().get(HOSTNAME).unwrap_or(node.name())]});
+        if volume
+            .json_mut()
+            .view_mut::<PersistentVolume>()
+            .spec_mut()
+            .remove(PersistentVolumeSpec::HOST_PATH)
+            .is_some()
         {
-            volume.metadata_mut().annotations_mut().insert(IGNORE_FS_GROUP, "true");
+            volume.meta_mut().annotations_mut().insert(IGNORE_FS_GROUP, "true");
         }
-        let spec = volume.view_mut::<PersistentVolume>().spec_mut();
+        let spec = volume.json_mut().view_mut::<PersistentVolume>().spec_mut();
         spec.set(PersistentVolumeSpec::LOCAL, json!({"path": to.display().to_string()}));
         spec.node_affinity_mut()
             .required_mut()
             .set(NodeSelector::NODE_SELECTOR_TERMS, json!([{"matchExpressions": [on_node]}]));
-        volume.metadata_mut().annotations_mut().insert(PROVISIONED_BY, LOCAL_PROVISIONER);
+        volume.meta_mut().annotations_mut().insert(PROVISIONED_BY, LOCAL_PROVISIONER);
         objects.put(&volume, REASON)?;
     }
     if !elsewhere.is_empty() {
@@ -145,8 +152,9 @@ pub(crate) fn adopt(
 fn custom_paths(objects: &Objects) -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
     for map in objects.list("", "ConfigMap").iter().filter(|map| map.name() == "local-path-config") {
-        let config = Value::from_json(map.view::<ConfigMap>().data().entry("config.json").text().as_bytes())
-            .unwrap_or_default();
+        let config =
+            Value::from_json(map.json().view::<ConfigMap>().data().entry("config.json").text().as_bytes())
+                .unwrap_or_default();
         let classes = config["storageClassConfigs"].as_object().into_iter().flat_map(|all| all.values());
         for config in classes.chain([&config]) {
             let nodes = config["nodePathMap"].as_array().into_iter().flatten();
@@ -165,8 +173,8 @@ pub(crate) fn has_class(objects: &Objects) -> bool {
     objects.list("storage.k8s.io", "StorageClass").iter().any(is_local_path)
 }
 
-fn is_local_path(class: &Object) -> bool {
-    class.view::<StorageClass>().provisioner() == LOCAL_PATH
+fn is_local_path(class: &AnyObject) -> bool {
+    class.json().view::<StorageClass>().provisioner() == LOCAL_PATH
 }
 
 fn replace_provisioner(objects: &mut Objects) -> Result<(), Error> {
@@ -174,6 +182,7 @@ fn replace_provisioner(objects: &mut Objects) -> Result<(), Error> {
     classes.retain(is_local_path);
     for class in &mut classes {
         class
+            .json_mut()
             .view_mut::<StorageClass>()
             .set(StorageClass::PROVISIONER, LOCAL_PROVISIONER)
             .set(StorageClass::VOLUME_BINDING_MODE, VolumeBindingMode::WaitForFirstConsumer);
@@ -203,7 +212,7 @@ mod tests {
                     "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}},
                 "status": {"phase": "Bound"}})
         };
-        let node = Object(json!({"metadata": {"name": "one", "labels": {HOSTNAME: "host"}}}));
+        let node = AnyObject::from_json(json!({"metadata": {"name": "one", "labels": {HOSTNAME: "host"}}}));
         let directory = tempfile::tempdir().unwrap();
         let (root, mut notes) = (Root::new(directory.path()), Vec::new());
         let mut objects = Objects::of(&[volume("here", "one"), volume("there", "two")]);
@@ -216,8 +225,8 @@ mod tests {
         assert!(notes[0].contains(": n/there."), "{notes:?}");
         assert_eq!(objects.describe_changes(), "Edit PersistentVolume here\n");
         let here = objects.get("", "PersistentVolume", "", "here").unwrap();
-        assert_eq!(here.annotation(IGNORE_FS_GROUP), Some("true"));
-        let spec = &here.0["spec"];
+        assert_eq!(here.annotations().get(IGNORE_FS_GROUP), Some("true"));
+        let spec = &here.json()["spec"];
         let term = &spec["nodeAffinity"]["required"]["nodeSelectorTerms"][0];
         expect![[r#"null "/data/kubelet/local-volumes/here" ["host"]"#]].assert_eq(&format!(
             "{} {} {}",

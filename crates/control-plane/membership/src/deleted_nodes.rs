@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::Node;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_client::{
     Change, Clock, EventRecorder, EventType, Informer, Informers, ObjectKey, Store, SystemClock,
     object_reference,
@@ -47,7 +47,7 @@ pub fn remove_members_of_deleted_nodes(
     engine: Arc<Engine>,
     data_dir: PathBuf,
     informers: Informers,
-    client: kube::Client,
+    client: Client,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {

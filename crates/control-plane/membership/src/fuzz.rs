@@ -7,7 +7,7 @@ use isopod_api::view::core::ConfigMap;
 use isopod_fuzzing::{Input, Target};
 use isopod_pki::shared::Bundle;
 
-use crate::ask::{of_kind, open_bundle};
+use crate::join_request::{of_kind, open_bundle};
 use crate::{JoinToken, Joined, NodeSettings, Token};
 
 /// All fuzz targets of this crate.

@@ -8,7 +8,7 @@ use futures::future::BoxFuture;
 use isopod_api::json;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::ConfigMap;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use kube::api::{Patch, PatchParams};
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +50,7 @@ impl ImageSettings {
     /// A request fails, or another server was faster.
     pub fn publish<'a>(
         &'a self,
-        client: kube::Client,
+        client: Client,
         server: &'a str,
         is_clustered: bool,
     ) -> BoxFuture<'a, Result<[Self; 2], Error>> {

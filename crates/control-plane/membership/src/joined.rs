@@ -13,8 +13,8 @@ use isopod_pki::{Identity, Leaf};
 use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
 
-use crate::ask::{self, Join};
 use crate::error::{Context, Error};
+use crate::join_request::{self, Join};
 use crate::node_settings::{NAME, NAMESPACE, NodeSettings};
 use crate::shared_secret::Joiner;
 use crate::token::Token;
@@ -126,8 +126,8 @@ pub(crate) fn settings_api_path() -> String {
 
 /// Fetches the ConfigMap with the node settings.
 pub(crate) async fn settings_object(server: &str, token: &Token) -> Result<ConfigMap, Error> {
-    let response = ask::get(server, token, &settings_api_path()).await?;
-    ask::of_kind(response).context("the response is not a ConfigMap")
+    let response = join_request::get(server, token, &settings_api_path()).await?;
+    join_request::of_kind(response).context("the response is not a ConfigMap")
 }
 
 /// Obtains the node's client certificate with a token, and stores it and `joined`.

@@ -12,7 +12,6 @@
 //! it replaces credentials that no longer work ([`recovery`]). The local user of a server gets a context in their kubeconfig ([`user_kubeconfig`]); other users get their own kubeconfigs ([`people`]).
 
 mod accepted_token;
-mod ask;
 mod ca_proof;
 mod deleted_nodes;
 mod deletion_record;
@@ -22,6 +21,7 @@ mod follow;
 pub mod fuzz;
 mod group;
 mod image_settings;
+mod join_request;
 mod joined;
 mod lost_endpoints;
 mod member;
@@ -29,7 +29,6 @@ pub mod members;
 mod node_settings;
 mod objects;
 mod old_member;
-pub mod people;
 pub mod recovery;
 mod rejoin;
 mod restored;
@@ -42,14 +41,15 @@ mod shared_tokens;
 mod stale_store;
 mod token;
 pub mod tokens;
+pub mod user_access;
 pub mod user_kubeconfig;
 mod vip;
 
-pub use ask::Join;
 pub use deleted_nodes::remove_members_of_deleted_nodes;
 pub use error::Error;
 pub use follow::{follow, server_urls};
 pub use image_settings::ImageSettings;
+pub use join_request::Join;
 pub use joined::{Joined, join};
 pub use lost_endpoints::expire_lost_endpoints;
 pub use member::{Member, Services};

@@ -22,7 +22,7 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::coordination::Lease;
 use isopod_api::view::core::Node;
 use isopod_api::view::discovery::EndpointSlice;
-use isopod_client::{Api, Change, Clock, Informers, Store, SystemClock};
+use isopod_client::{Api, Change, Client, Clock, Informers, Store, SystemClock};
 use isopod_rules::node::is_unreachable;
 use kube::api::{DeleteParams, Preconditions};
 use tokio::net::TcpStream;
@@ -49,7 +49,7 @@ const CONNECT_TIME_MAX: Duration = Duration::from_secs(1);
 /// Runs until `stop`. `client` must be allowed to delete EndpointSlices.
 pub fn expire_lost_endpoints(
     informers: Informers,
-    client: kube::Client,
+    client: Client,
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
@@ -57,7 +57,7 @@ pub fn expire_lost_endpoints(
     })
 }
 
-async fn run(informers: Informers, client: kube::Client) {
+async fn run(informers: Informers, client: Client) {
     let (slices, nodes) = (informers.get::<EndpointSlice>(), informers.get::<Node>());
     slices.add_index(BY_MANAGER, |slice| Vec::from_iter(publisher(slice).map(|_| SERVERS.to_owned())));
     let changed = Arc::new(Notify::new());
@@ -120,7 +120,7 @@ fn is_lost(node: Option<&Node>, api_servers: &[IpAddr]) -> bool {
 }
 
 /// Whether the kubelet sends heartbeats. Its port tells of a stop sooner than its Lease does.
-async fn is_running(client: &kube::Client, node: Arc<Node>) -> bool {
+async fn is_running(client: &Client, node: Arc<Node>) -> bool {
     let lease = Api::<Lease>::namespaced(client.clone(), "kube-node-lease").get(node.name()).await;
     let renewed = lease.ok().and_then(|lease| lease.spec().renew_time().get());
     if renewed.is_none_or(|renewed| SystemClock.now().duration_since(renewed) > HEARTBEAT_AGE_MAX) {
@@ -135,7 +135,7 @@ fn addresses(node: &Node) -> Vec<IpAddr> {
     node.status().addresses().iter().filter_map(|address| address.address().parse().ok()).collect()
 }
 
-async fn delete(client: &kube::Client, slice: &EndpointSlice) {
+async fn delete(client: &Client, slice: &EndpointSlice) {
     let api = Api::<EndpointSlice>::namespaced(client.clone(), slice.namespace());
     let (name, node) = (slice.name(), publisher(slice));
     let [uid, resource_version] = [slice.uid(), slice.resource_version()].map(|text| Some(text.to_owned()));

@@ -15,8 +15,8 @@ use isopod_api::release::cluster::ClusterVersion;
 use isopod_api::view::View;
 use isopod_api::view::core::ConfigMap;
 use isopod_api::view::meta::ObjectMeta;
-use isopod_client::Api;
 use isopod_client::node_certificate::CaBundles;
+use isopod_client::{Api, Client};
 use kube::api::{Patch, PatchParams};
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
@@ -91,7 +91,7 @@ impl NodeSettings {
     ///
     /// # Errors
     /// The request fails, or the ConfigMap is invalid.
-    pub fn fetch(client: kube::Client) -> BoxFuture<'static, Result<Self, Error>> {
+    pub fn fetch(client: Client) -> BoxFuture<'static, Result<Self, Error>> {
         Box::pin(async move {
             let map = Api::<ConfigMap>::namespaced(client, NAMESPACE).get(NAME).await;
             Self::read(&map.context("failed to get the node settings")?)
@@ -128,11 +128,7 @@ impl NodeSettings {
     ///
     /// # Errors
     /// API server errors are not returned: the write is retried until it succeeds.
-    pub fn publish(
-        self,
-        client: kube::Client,
-        stop: CancellationToken,
-    ) -> BoxFuture<'static, Result<(), Error>> {
+    pub fn publish(self, client: Client, stop: CancellationToken) -> BoxFuture<'static, Result<(), Error>> {
         Box::pin(async move {
             let object = self.object();
             let maps: Api<ConfigMap> = Api::namespaced(client, NAMESPACE);

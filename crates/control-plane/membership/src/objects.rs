@@ -3,11 +3,11 @@
 use isopod_api::kind::BuiltInKind;
 use isopod_api::view::View;
 use isopod_api::view::meta::{ObjectMeta, OwnerReference};
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use kube::api::{Patch, PatchParams, PostParams};
 
 /// The API for an object, in the namespace that it names.
-pub(crate) fn api_of<K: BuiltInKind>(client: &kube::Client, object: &K) -> Api<K> {
+pub(crate) fn api_of<K: BuiltInKind>(client: &Client, object: &K) -> Api<K> {
     if K::IS_NAMESPACED {
         Api::namespaced(client.clone(), object.namespace())
     } else {
@@ -28,12 +28,12 @@ pub(crate) fn dependent<K: BuiltInKind, O: BuiltInKind>(name: &str, owner: &O) -
 }
 
 /// Creates an object.
-pub(crate) async fn create<K: BuiltInKind>(client: &kube::Client, object: &K) -> Result<K, kube::Error> {
+pub(crate) async fn create<K: BuiltInKind>(client: &Client, object: &K) -> Result<K, kube::Error> {
     api_of(client, object).create(&PostParams::default(), object).await
 }
 
 /// Creates or updates an object by server-side apply.
-pub(crate) async fn apply<K: BuiltInKind>(client: &kube::Client, object: &K) -> Result<K, kube::Error> {
+pub(crate) async fn apply<K: BuiltInKind>(client: &Client, object: &K) -> Result<K, kube::Error> {
     api_of(client, object)
         .patch(object.name(), &PatchParams::apply("isopod").force(), &Patch::Apply(object))
         .await

@@ -9,9 +9,9 @@ use isopod_client::{Clock, SystemClock};
 use isopod_kv::grpc::TlsConfig;
 use isopod_pki::shared::Settings;
 
-use crate::ask::{self, Join};
 use crate::error::{Context, Error, refused};
 use crate::group::{Group, RETRY, client_tls, host_of};
+use crate::join_request::{self, Join};
 use crate::joined::settings_object;
 use crate::members::{self, BUSY_STATUS_TIME_MAX, Health, MemberState};
 use crate::shared_secret::Joiner;
@@ -49,7 +49,7 @@ impl TargetCluster {
         scratch: &'a Path,
     ) -> BoxFuture<'a, Result<Self, Error>> {
         Box::pin(async move {
-            let bundle = ask::bundle(join).await?;
+            let bundle = join_request::bundle(join).await?;
             bundle.install(scratch)?;
             // Only the client certificates are used.
             let config = isopod_pki::Config {
@@ -84,7 +84,7 @@ impl TargetCluster {
             // The server may have held the virtual IP that `join` names, which another one now takes over.
             let answered = async {
                 while !matches!(
-                    tokio::time::timeout(BUSY_STATUS_TIME_MAX, ask::bundle(join)).await,
+                    tokio::time::timeout(BUSY_STATUS_TIME_MAX, join_request::bundle(join)).await,
                     Ok(Ok(_))
                 ) {
                     tokio::time::sleep(RETRY).await;

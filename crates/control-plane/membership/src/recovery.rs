@@ -12,8 +12,8 @@ use isopod_backoff::Backoff;
 use isopod_pki::Leaf;
 use tracing::{debug, info, warn};
 
-use crate::ask::{self, Join};
 use crate::error::{Context, Error, refused};
+use crate::join_request::{self, Join};
 use crate::joined::{Joined, certify, settings_api_path, settings_object, stored_certificate};
 use crate::node_settings::NodeSettings;
 use crate::shared_secret::Joiner;
@@ -107,7 +107,7 @@ impl Recovery {
     async fn is_accepted(&self) -> Result<bool, Error> {
         let Some(own) = self.certificate() else { return Ok(false) };
         let trusted = self.stored()?.settings.serving_ca;
-        ask::authenticates(&self.join.server, &settings_api_path(), &trusted, &own).await
+        join_request::authenticates(&self.join.server, &settings_api_path(), &trusted, &own).await
     }
 
     /// Returns whether the credentials had to be replaced.

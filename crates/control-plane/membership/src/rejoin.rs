@@ -13,9 +13,9 @@ use isopod_pki::Pki;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
-use crate::ask::{self, Join};
 use crate::error::{Context, Error, refused};
 use crate::group::{Group, STARTUP_BACKOFF, STATUS_TIME_MAX, client_tls, host_of, member_host, statuses};
+use crate::join_request::{self, Join};
 use crate::members::{Health, MemberState, survey};
 use crate::restored::Occupant;
 
@@ -69,7 +69,7 @@ pub(crate) async fn hosts(
     tls: &TlsConfig,
 ) -> Result<Vec<String>, Error> {
     let named = host_of(&join.server).context("--server is not a URL like https://HOST:6443")?;
-    let mut hosts = ask::api_servers(join, pki).await.unwrap_or_else(|error| {
+    let mut hosts = join_request::api_servers(join, pki).await.unwrap_or_else(|error| {
         debug!(error = error.report(), "failed to look up the servers' addresses");
         Vec::new()
     });

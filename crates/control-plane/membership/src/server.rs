@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use futures::future::BoxFuture;
 use isopod_pki::shared::Settings;
 
-use crate::ask::{self, Join};
 use crate::error::{Context, Error, refused};
+use crate::join_request::{self, Join};
 use crate::shared_secret::{JoinToken, Joiner};
 
 /// File in the data directory that marks this server as part of an HA cluster.
@@ -63,8 +63,9 @@ impl Server {
                         self.data_dir.display()
                     ))?;
                 } else {
-                    let bundle =
-                        ask::bundle(join).await.context(format!("failed to join {}", join.server))?;
+                    let bundle = join_request::bundle(join)
+                        .await
+                        .context(format!("failed to join {}", join.server))?;
                     check_settings_match(&self.settings, &bundle.settings)?;
                     bundle.install(&pki)?;
                     join.token.accept(&self.data_dir);

@@ -15,7 +15,7 @@ use isopod_api::view::View;
 use isopod_api::view::core::Secret;
 use isopod_api::view::meta::ObjectMeta;
 use isopod_backoff::Backoff;
-use isopod_client::{Informer, Informers, Scope};
+use isopod_client::{Client, Informer, Informers, Scope};
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -67,7 +67,7 @@ impl SharedTokens {
     pub fn run(
         self,
         informers: &Informers,
-        admin: kube::Client,
+        admin: Client,
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()> {
         let stored = self.stored.get_or_init(|| informers.scoped(Scope::fields(SELECTOR))).clone();
@@ -88,7 +88,7 @@ impl SharedTokens {
         })
     }
 
-    async fn register(&self, client: &kube::Client, stored: &[Arc<Secret>]) -> Result<(), Error> {
+    async fn register(&self, client: &Client, stored: &[Arc<Secret>]) -> Result<(), Error> {
         let is_clustered = settings_path(&self.data_dir).exists();
         let mut current = Vec::new();
         for (flag, seed) in &self.seeds {
@@ -113,13 +113,7 @@ impl SharedTokens {
     }
 
     /// Stores one token and returns its ID.
-    async fn store(
-        &self,
-        client: &kube::Client,
-        flag: &str,
-        seed: &Seed,
-        joiner: Joiner,
-    ) -> Result<String, Error> {
+    async fn store(&self, client: &Client, flag: &str, seed: &Seed, joiner: Joiner) -> Result<String, Error> {
         let (id, secret) = seed.credentials(joiner);
         let token = tokens::with_credentials(&self.data_dir, id, secret)?;
         let group = if joiner == Joiner::Server { GROUP } else { NODE_GROUP };

@@ -9,7 +9,7 @@ use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::View;
 use isopod_api::view::core::Secret;
 use isopod_api::view::rbac::{PolicyRule, Role, RoleBinding, RoleRef, Subject};
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_pki::shared::{Bundle, Settings};
 use isopod_pki::tls::certificates;
 use jiff::Timestamp;
@@ -48,7 +48,7 @@ fn token_name(id: &str) -> String {
     format!("bootstrap-token-{id}")
 }
 
-fn secrets(client: &kube::Client) -> Api<Secret> {
+fn secrets(client: &Client) -> Api<Secret> {
     Api::namespaced(client.clone(), NAMESPACE)
 }
 
@@ -56,7 +56,7 @@ fn secrets(client: &kube::Client) -> Api<Secret> {
 ///
 /// # Errors
 /// The API request fails.
-pub async fn list(client: &kube::Client) -> Result<Vec<TokenInfo>, Error> {
+pub async fn list(client: &Client) -> Result<Vec<TokenInfo>, Error> {
     let tokens = ListParams::default().fields(SELECTOR);
     let found = secrets(client).list(&tokens).await.context("failed to list tokens")?;
     Ok(found.items.iter().filter_map(known).collect())
@@ -79,7 +79,7 @@ fn known(secret: &Secret) -> Option<TokenInfo> {
 ///
 /// # Errors
 /// The token does not exist, or deletion is not permitted.
-pub async fn delete(client: &kube::Client, id: &str) -> Result<(), Error> {
+pub async fn delete(client: &Client, id: &str) -> Result<(), Error> {
     let deleted = secrets(client).delete(&token_name(id), &DeleteParams::default()).await;
     deleted.context(format!("failed to delete token {id}")).map(drop)
 }
@@ -128,7 +128,7 @@ pub(crate) fn token_secret(
 /// # Errors
 /// This is not a server's data directory, or the API server rejects the token.
 pub async fn create_for_node(
-    client: &kube::Client,
+    client: &Client,
     data_dir: &Path,
     now: Timestamp,
     life: Duration,
@@ -144,7 +144,7 @@ pub async fn create_for_node(
 /// # Errors
 /// The server with this data directory is not in HA mode, or the API server rejects the token.
 pub async fn create_for_server(
-    client: &kube::Client,
+    client: &Client,
     data_dir: &Path,
     now: Timestamp,
     life: Duration,
@@ -169,7 +169,7 @@ pub(crate) fn bundle(data_dir: &Path) -> Result<Bundle, Error> {
 
 /// Stores the bundle encrypted with the token, whose stored Secret is `owner`, and lets the token read it.
 pub(crate) async fn grant_bundle(
-    client: &kube::Client,
+    client: &Client,
     token: &Token,
     owner: &Secret,
     bundle: &Bundle,
@@ -204,7 +204,7 @@ pub(crate) async fn grant_bundle(
 }
 
 /// Creates a token's Secret and returns it as stored.
-async fn post(client: &kube::Client, secret: &Secret) -> Result<Secret, Error> {
+async fn post(client: &Client, secret: &Secret) -> Result<Secret, Error> {
     let created = create(client, secret).await.context("failed to create the token's Secret")?;
     (!created.uid().is_empty()).then_some(created).context("the created object has no UID")
 }

@@ -13,8 +13,8 @@ use futures::future::BoxFuture;
 use isopod_api::kind::BuiltInKind;
 use isopod_api::view::View;
 use isopod_api::view::core::ConfigMap;
-use isopod_client::Api;
 use isopod_client::api_error::has_code;
+use isopod_client::{Api, Client};
 use isopod_rules::turns::by_turns;
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
@@ -40,14 +40,14 @@ const REBUILD_INTERVAL: Duration = Duration::from_secs(5);
 /// What keeps the ConfigMap equal to the records.
 #[derive(Default)]
 pub(crate) struct CurrentTags {
-    client: OnceLock<kube::Client>,
+    client: OnceLock<Client>,
     /// Held from the write of an entry to that of the record, and during a rebuild.
     pub(crate) writing: Mutex<()>,
     /// The ConfigMap may differ from the records.
     pub(crate) outdated: Notify,
 }
 
-fn maps(client: kube::Client) -> Api<ConfigMap> {
+fn maps(client: Client) -> Api<ConfigMap> {
     Api::namespaced(client, "kube-system")
 }
 
@@ -82,7 +82,7 @@ impl CurrentTags {
 
 impl Registry {
     /// From now on, pushes write the ConfigMap. The future, which never ends, rebuilds it now and when it is outdated.
-    pub fn publish_tags(self: Arc<Self>, client: kube::Client) -> BoxFuture<'static, ()> {
+    pub fn publish_tags(self: Arc<Self>, client: Client) -> BoxFuture<'static, ()> {
         self.tags.client.get_or_init(|| client.clone());
         Box::pin(async move {
             loop {
@@ -98,7 +98,7 @@ impl Registry {
         })
     }
 
-    async fn rebuild_tags(self: Arc<Self>, client: &kube::Client) -> io::Result<()> {
+    async fn rebuild_tags(self: Arc<Self>, client: &Client) -> io::Result<()> {
         let (_writing, own) = (self.tags.writing.lock().await, self.clone());
         let table = tokio::task::spawn_blocking(move || own.tag_table(TAGS_KEPT)).await??;
         let (maps, params) = (maps(client.clone()), PostParams::default());
@@ -149,7 +149,7 @@ pub enum PublishedTag {
 ///
 /// # Errors
 /// The request fails.
-pub async fn published_tag(client: kube::Client, repository: &str, tag: &str) -> kube::Result<PublishedTag> {
+pub async fn published_tag(client: Client, repository: &str, tag: &str) -> kube::Result<PublishedTag> {
     let Some(map) = maps(client).get_opt(NAME).await? else { return Ok(PublishedTag::NoTable) };
     let digest = map.data().get(&key(repository, tag)).map(str::to_owned);
     Ok(digest.map_or(PublishedTag::Unlisted, PublishedTag::Current))

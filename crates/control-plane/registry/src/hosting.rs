@@ -2,9 +2,9 @@
 
 use isopod_api::kind::BuiltInKind;
 use isopod_api::view::core::ConfigMap;
-use isopod_api::view::{Dict, Str, View};
-use isopod_client::Api;
+use isopod_api::view::{Str, StringMap, View};
 use isopod_client::api_error::has_code;
+use isopod_client::{Api, Client};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
 
 use crate::Address;
@@ -22,7 +22,7 @@ const COPY_MANAGER: &str = "isopod-cluster-create";
 /// # Errors
 /// A request fails.
 pub async fn publish_hosting_of_copy(
-    client: kube::Client,
+    client: Client,
     registry: Option<(&Address, u16)>,
 ) -> Result<(), kube::Error> {
     let maps = Api::<ConfigMap>::namespaced(client, "kube-public");
@@ -61,10 +61,10 @@ pub async fn publish_hosting_of_copy(
 ///
 /// # Errors
 /// A request fails.
-pub async fn publish_hosting(client: kube::Client, address: Option<&Address>) -> Result<(), kube::Error> {
+pub async fn publish_hosting(client: Client, address: Option<&Address>) -> Result<(), kube::Error> {
     let maps = Api::<ConfigMap>::namespaced(client, "kube-public");
     let found = maps.get_opt(NAME).await?;
-    let data = address.map(|address| Dict::<Str>::from_iter([(KEY, format!("host: \"{address}\"\n"))]));
+    let data = address.map(|address| StringMap::<Str>::from_iter([(KEY, format!("host: \"{address}\"\n"))]));
     match found {
         Some(map) if map.metadata().labels().get(MANAGED_BY.0) != Some(MANAGED_BY.1) => {}
         Some(_) if data.is_none() => drop(maps.delete(NAME, &DeleteParams::default()).await?),

@@ -2,10 +2,10 @@
 
 use crate::devices::Devices;
 use crate::disruption::Budgets;
-use crate::memory::Memory;
 use crate::nominations::Nominations;
 use crate::peers::{Namespaces, Query};
 use crate::placed::Shapes;
+use crate::result_cache::ResultCache;
 use crate::storage::Storage;
 use crate::tally::{DomainCounts, Tallies, TermCounts};
 use crate::topology::NodeDomains;
@@ -46,7 +46,7 @@ pub struct Cache {
     /// The selectors of Services and workload controllers.
     pub workloads: Workloads,
     /// Cached results of node-local plugins.
-    pub(crate) memory: Memory,
+    pub(crate) memory: ResultCache,
 }
 
 impl Cache {

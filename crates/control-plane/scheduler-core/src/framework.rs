@@ -3,7 +3,7 @@
 use crate::measure::Meter;
 use crate::peers::Relations;
 use crate::preemption::Candidates;
-use crate::{Cache, NodeInfo, PodInfo};
+use crate::{Cache, NodeInfo, NodeNeeds, PodInfo};
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
@@ -129,8 +129,7 @@ pub type Score<'a> = Box<dyn Fn(&NodeInfo) -> i64 + 'a>;
 pub trait Plugin: Send + Sync {
     /// Upstream's name.
     fn name(&self) -> &'static str;
-    /// Whether its results depend only on the node and on what [`PodInfo::asks_same`] compares. If so, they are cached
-    /// across pods, and [`Plugin::pre_score`] gets no nodes.
+    /// Whether its results are cached across pods. Only a [`LocalPlugin`] says so.
     fn is_local(&self) -> bool {
         false
     }
@@ -159,6 +158,46 @@ pub trait Plugin: Send + Sync {
     fn normalize(&self, _scores: &mut [i64]) {}
     /// The queueing hint: whether an event may make a pod that this plugin rejected schedulable.
     fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool;
+}
+
+/// A plugin whose results depend only on the node and on a pod's [`NodeNeeds`], and so are cached across pods. The methods
+/// are those of [`Plugin`].
+#[allow(missing_docs, reason = "see `Plugin`")]
+pub trait LocalPlugin: Send + Sync {
+    fn name(&self) -> &'static str;
+    /// False if, with its arguments, a result may change while the node does not.
+    fn is_cacheable(&self) -> bool {
+        true
+    }
+    fn pre_filter<'a>(&'a self, _pod: &'a NodeNeeds, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
+        Ok(Demand::nothing())
+    }
+    fn pre_score<'a>(&'a self, _pod: &'a NodeNeeds, _cache: &'a Cache) -> Option<Score<'a>> {
+        None
+    }
+    fn normalize(&self, _scores: &mut [i64]) {}
+    fn hint(&self, event: &ClusterEvent<'_>, pod: &NodeNeeds) -> bool;
+}
+
+impl<P: LocalPlugin> Plugin for P {
+    fn name(&self) -> &'static str {
+        LocalPlugin::name(self)
+    }
+    fn is_local(&self) -> bool {
+        self.is_cacheable()
+    }
+    fn pre_filter<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
+        LocalPlugin::pre_filter(self, pod, cache)
+    }
+    fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
+        LocalPlugin::pre_score(self, pod, cache)
+    }
+    fn normalize(&self, scores: &mut [i64]) {
+        LocalPlugin::normalize(self, scores);
+    }
+    fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool {
+        LocalPlugin::hint(self, event, pod)
+    }
 }
 
 /// Scales scores so that the largest is [`SCORE_MAX`]; reversed, the largest becomes zero.

@@ -87,16 +87,17 @@ fn slim(shape: &PodShape) -> PodShape {
     let volumes: Vec<Volume> = storage(shape).cloned().collect();
     let pod = if volumes.is_empty() { Arc::clone(&WITHOUT_STORAGE) } else { with_volumes(volumes) };
     let held = shape.relations.as_ref().map(|relations| &relations.held).filter(|held| !held.is_empty());
+    let mut empty = PodShape::new(pod);
+    empty.needs.requests.clone_from(&shape.requests);
+    empty.needs.nonzero_requests.clone_from(&shape.nonzero_requests);
+    empty.needs.host_ports.clone_from(&shape.host_ports);
     PodShape {
         namespace: shape.namespace.clone(),
         labels: shape.labels.clone(),
         priority: shape.priority,
-        requests: shape.requests.clone(),
-        nonzero_requests: shape.nonzero_requests.clone(),
-        host_ports: shape.host_ports.clone(),
         claims: shape.claims.clone(),
         relations: held.map(|held| Arc::new(Relations { held: held.clone(), ..Relations::default() })),
-        ..PodShape::new(pod)
+        ..empty
     }
 }
 

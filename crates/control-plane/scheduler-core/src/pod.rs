@@ -66,8 +66,30 @@ pub struct PodShape {
     pub pod: Arc<Pod>,
     pub(crate) namespace: Box<str>,
     pub(crate) labels: BTreeMap<String, String>,
+    pub(crate) needs: NodeNeeds,
     /// Effective priority.
     pub priority: i32,
+    /// `None` for the default scheduler.
+    pub(crate) scheduler_name: Option<Box<str>>,
+    /// What blocks scheduling: scheduling gates (KEP-3521), and ResourceClaims that have not been created yet.
+    pub gates: Vec<String>,
+    /// Persistent volume claims that it mounts.
+    pub claims: Vec<PodClaim>,
+    /// Its inter-pod affinity and topology spread constraints, if any.
+    pub relations: Option<Arc<Relations>>,
+}
+
+impl Deref for PodShape {
+    type Target = NodeNeeds;
+    fn deref(&self) -> &NodeNeeds {
+        &self.needs
+    }
+}
+
+/// What a pod needs of a node. A [`LocalPlugin`](crate::framework::LocalPlugin) sees nothing else, so pods with equal needs
+/// share its results.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NodeNeeds {
     /// Its resource requests.
     pub requests: Resources,
     /// Its resource requests with defaults for unset values; used for scoring.
@@ -78,20 +100,20 @@ pub struct PodShape {
     pub affinity: NodeAffinity,
     /// Tolerations.
     pub(crate) tolerations: Tolerations,
-    /// `None` for the default scheduler.
-    pub(crate) scheduler_name: Option<Box<str>>,
     /// Images of its containers.
     pub images: Vec<String>,
     /// Images of its image volumes.
     pub volume_images: Box<[String]>,
     /// The features that its node must declare.
     pub features: Vec<&'static str>,
-    /// What blocks scheduling: scheduling gates (KEP-3521), and ResourceClaims that have not been created yet.
-    pub gates: Vec<String>,
-    /// Persistent volume claims that it mounts.
-    pub claims: Vec<PodClaim>,
-    /// Its inter-pod affinity and topology spread constraints, if any.
-    pub relations: Option<Arc<Relations>>,
+    node_name: Box<str>,
+}
+
+impl NodeNeeds {
+    /// `spec.nodeName`, empty while unassigned.
+    pub fn node_name(&self) -> &str {
+        &self.node_name
+    }
 }
 
 impl PodShape {
@@ -103,21 +125,27 @@ impl PodShape {
             namespace: pod.namespace().into(),
             labels: pod.metadata().labels().to_map(),
             priority: i32::try_from(priority(&pod)).unwrap_or_default(),
-            requests: pod_requests(spec, status, false),
-            nonzero_requests: pod_requests(spec, status, true),
-            host_ports: HostPort::all_of(spec),
-            affinity: NodeAffinity::new(spec),
-            tolerations: Tolerations::of(spec),
             scheduler_name: scheduler_name.filter(|name| *name != DEFAULT_SCHEDULER).map(Box::from),
-            images: containers.filter_map(|c| c.field(Container::IMAGE).get()).map(str::to_owned).collect(),
-            volume_images: spec
-                .volumes()
-                .iter()
-                .map(|volume| volume.image().reference())
-                .filter(|image| !image.is_empty())
-                .map(str::to_owned)
-                .collect(),
-            features: features(spec),
+            needs: NodeNeeds {
+                requests: pod_requests(spec, status, false),
+                nonzero_requests: pod_requests(spec, status, true),
+                host_ports: HostPort::all_of(spec),
+                affinity: NodeAffinity::new(spec),
+                tolerations: Tolerations::of(spec),
+                images: containers
+                    .filter_map(|c| c.field(Container::IMAGE).get())
+                    .map(str::to_owned)
+                    .collect(),
+                volume_images: spec
+                    .volumes()
+                    .iter()
+                    .map(|volume| volume.image().reference())
+                    .filter(|image| !image.is_empty())
+                    .map(str::to_owned)
+                    .collect(),
+                features: features(spec),
+                node_name: spec.node_name().into(),
+            },
             claims: claim::of_pod(pod.name(), spec),
             gates: gates(&pod, spec),
             relations: Relations::new(&pod, spec),
@@ -180,25 +208,9 @@ impl PodInfo {
         };
         same_terms && self.labels() == other.labels() && self.is_ending() == other.is_ending()
     }
-    /// Whether both pods have the same node-local requirements: resources, ports, labels, taints and images.
-    pub fn asks_same(&self, other: &PodInfo) -> bool {
-        self.requests == other.requests
-            && self.nonzero_requests == other.nonzero_requests
-            && self.images == other.images
-            && self.volume_images == other.volume_images
-            && self.features == other.features
-            && self.tolerations == other.tolerations
-            && self.affinity == other.affinity
-            && self.host_ports == other.host_ports
-            && self.node_name() == other.node_name()
-    }
     /// `metadata.name`.
     pub fn name(&self) -> &str {
         &self.name
-    }
-    /// `spec.nodeName`, empty while unassigned.
-    pub fn node_name(&self) -> &str {
-        self.pod.spec().node_name()
     }
     /// `spec.schedulerName`.
     pub fn scheduler_name(&self) -> &str {

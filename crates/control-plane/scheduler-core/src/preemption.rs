@@ -86,7 +86,7 @@ enum NodeCandidate {
 }
 
 /// Cached preemption results for pods of one equivalence class and priority, invalidated like
-/// [`Memory`](crate::memory::Memory).
+/// [`Memory`](crate::result_cache::ResultCache).
 #[derive(Debug, Default)]
 pub(crate) struct CandidateCache {
     /// The priority, and the PDB change count.

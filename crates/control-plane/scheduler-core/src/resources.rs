@@ -3,7 +3,7 @@
 use isopod_api::quantity::{Format, Quantity};
 use isopod_api::resource_list::Quantities as _;
 use isopod_api::view::core::{PodSpec, PodStatus};
-use isopod_api::view::{Amount, Dict};
+use isopod_api::view::{QuantityString, StringMap};
 use isopod_rules::resources::{Kind, Options, limits, total};
 use std::collections::BTreeMap;
 
@@ -26,13 +26,13 @@ pub struct Resources {
 }
 
 /// The number in a quantity, rounded up; zero when it cannot be read (the API server validated it).
-pub fn value(quantity: &Amount) -> i64 {
+pub fn value(quantity: &QuantityString) -> i64 {
     quantity.get().map_or(0, |q| q.value())
 }
 
 impl Resources {
     /// From a resource list such as `requests` or `allocatable`; `pods` is left out.
-    pub fn from_list(list: &Dict<Amount>) -> Self {
+    pub fn from_list(list: &StringMap<QuantityString>) -> Self {
         Self::rounded(list.quantities())
     }
     fn rounded<'a>(amounts: impl Iterator<Item = (&'a str, Quantity)>) -> Self {

@@ -2,8 +2,8 @@
 
 use crate::framework::{Check, Demand, Profile, Rejection};
 use crate::measure::{Point, Watch};
-use crate::memory::{Kind, Memory, SchedulingAttempt, Verdict};
 use crate::queue::EXTENDER;
+use crate::result_cache::{Kind, ResultCache, SchedulingAttempt, Verdict};
 use crate::{Cache, NodeInfo, PodInfo};
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -223,7 +223,7 @@ pub fn offers_preferring(
 fn find(
     profile: &Profile,
     cache: &Cache,
-    memory: &mut Memory,
+    memory: &mut ResultCache,
     pod: &PodInfo,
     start: &mut usize,
     preferred: Option<usize>,

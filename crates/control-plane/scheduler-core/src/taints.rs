@@ -1,6 +1,8 @@
 //! Taints and tolerations as plain values, since they are compared for each node.
 //!
 //! The rule is that of [`isopod_rules::taints`], which reads the API's objects.
+//!
+//! A test compares this copy of the rule with the original.
 
 use isopod_api::view::core::{self, TaintEffect, TolerationOperator};
 

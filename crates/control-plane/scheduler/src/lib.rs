@@ -36,7 +36,7 @@ use isopod_api::view::policy::PodDisruptionBudget;
 use isopod_api::view::resource::{DeviceClass, ResourceClaim, ResourceSlice};
 use isopod_api::view::scheduling::PodGroup;
 use isopod_api::view::storage::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment};
-use isopod_client::{Change, EventRecorder, Informer, Informers, LeaderElector, Store};
+use isopod_client::{Change, Client, EventRecorder, Informer, Informers, LeaderElector, Store};
 use isopod_metrics::Target;
 use isopod_scheduler_core::PodInfo;
 use parking_lot::Mutex;
@@ -54,7 +54,7 @@ use tokio_util::sync::CancellationToken;
 const BINDINGS_MAX: usize = 256;
 
 struct Scheduler {
-    client: kube::Client,
+    client: Client,
     /// By `schedulerName`.
     recorders: HashMap<String, EventRecorder>,
     state: Mutex<State>,
@@ -83,7 +83,7 @@ fn random(below: usize) -> usize {
 /// When the configuration is invalid or the Lease was lost.
 pub fn run(
     config: Config,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
@@ -106,7 +106,7 @@ pub fn run(
 
 async fn lead(
     config: Config,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use isopod_api::selector::LabelSelector;
 use isopod_api::view::apps::{ReplicaSet, StatefulSet};
 use isopod_api::view::core::{ReplicationController, Service};
 use isopod_api::view::meta::ObjectMeta;
-use isopod_api::view::{Dict, View};
+use isopod_api::view::{StringMap, View};
 use isopod_client::{Change, Informer, Informers};
 use isopod_scheduler_core::workloads::having;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ impl State {
     fn service_changed(&mut self, change: &Change<Service>) {
         let service = change.object();
         let (namespace, name) = (service.namespace(), service.name());
-        let selector = service.spec().selector().if_set().map(Dict::to_map);
+        let selector = service.spec().selector().if_set().map(StringMap::to_map);
         let selector = selector.filter(|_| !matches!(change, Change::Deleted(_)));
         self.cache.workloads.set_service(namespace, name, selector);
     }

@@ -7,7 +7,7 @@
 //! The server runs a [`Scheduler`] and serves a [`socket`] in its data directory. Commands [`ask`] it for snapshots,
 //! store them in a [`SnapshotLocation`], and [`restore()`] one while no server is running.
 
-pub mod ask;
+pub mod control_client;
 mod error;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;

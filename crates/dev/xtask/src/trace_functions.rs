@@ -45,7 +45,7 @@ struct Function {
 }
 
 /// The memory of a traced thread.
-struct Memory {
+struct TraceeMemory {
     file: File,
     /// Where its program is loaded.
     base: u64,
@@ -56,9 +56,9 @@ struct Tracer {
     entry: u64,
     /// By address in the binary.
     functions: HashMap<u64, Function>,
-    threads: HashMap<libc::pid_t, Rc<Memory>>,
+    threads: HashMap<libc::pid_t, Rc<TraceeMemory>>,
     /// The breakpoints that were removed in this period.
-    removed: Vec<(Rc<Memory>, u64)>,
+    removed: Vec<(Rc<TraceeMemory>, u64)>,
     period: u32,
     hits: u64,
 }
@@ -184,13 +184,13 @@ impl Tracer {
         Some(())
     }
 
-    fn memory_of(&mut self, thread: libc::pid_t) -> Option<Rc<Memory>> {
+    fn memory_of(&mut self, thread: libc::pid_t) -> Option<Rc<TraceeMemory>> {
         if !self.threads.contains_key(&thread) {
             let vector = fs::read(format!("/proc/{thread}/auxv")).ok()?;
             let entry = vector.chunks_exact(16).find(|pair| word(pair) == Some(libc::AT_ENTRY))?;
             let base = word(&entry[8..])?.wrapping_sub(self.entry);
             let file = File::options().write(true).open(format!("/proc/{thread}/mem")).ok()?;
-            self.threads.insert(thread, Rc::new(Memory { file, base }));
+            self.threads.insert(thread, Rc::new(TraceeMemory { file, base }));
         }
         self.threads.get(&thread).cloned()
     }

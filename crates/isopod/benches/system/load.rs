@@ -65,7 +65,7 @@ pub(crate) fn inside(what: &str, kubeconfig: &Path) -> Result<()> {
 }
 
 async fn client(kubeconfig: &Path) -> Result<kube::Client> {
-    Ok(isopod_client::from_kubeconfig(kubeconfig).await?)
+    Ok(isopod_client::from_kubeconfig(kubeconfig).await?.into())
 }
 
 /// Returns as soon as the node is Ready.

@@ -11,7 +11,7 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::Node;
 use isopod_client::node_certificate::CLIENT_FILE;
-use isopod_client::{Api, Clock, SystemClock};
+use isopod_client::{Api, Client, Clock, SystemClock};
 use isopod_cri::Reference;
 use isopod_membership::{ImageSettings, Joined, NodeSettings};
 use isopod_pki::{Identity, Leaf, Pki};
@@ -37,7 +37,7 @@ const CERTIFICATE_LIFE: Duration = Duration::from_secs(24 * 3600);
 pub(crate) struct ClusterImages {
     node_name: String,
     /// With the node's identity.
-    client: kube::Client,
+    client: Client,
     role: Role,
 }
 
@@ -58,7 +58,7 @@ impl ClusterImages {
         })
     }
 
-    pub(super) fn of_agent(node_name: &str, data_dir: PathBuf, client: kube::Client) -> Arc<dyn Cluster> {
+    pub(super) fn of_agent(node_name: &str, data_dir: PathBuf, client: Client) -> Arc<dyn Cluster> {
         Arc::new(Self { node_name: node_name.to_owned(), client, role: Role::Agent { data_dir } })
     }
 

@@ -10,7 +10,7 @@ use anyhow::Result;
 use futures::FutureExt;
 use ipnet::IpNet;
 use isopod_api::view::core::Node;
-use isopod_client::{Clock, Informer, Informers, Scope, SystemClock};
+use isopod_client::{Client, Clock, Informer, Informers, Scope, SystemClock};
 use isopod_ingress::{Neighbours, TrustedProxies, is_ingress_node};
 use jiff::Timestamp;
 use std::net::IpAddr;
@@ -127,7 +127,7 @@ impl Ingress {
     pub(super) fn run_on_agent(
         self,
         network: NodeNetwork,
-        client: kube::Client,
+        client: Client,
         informers: &Informers,
         parts: &mut JoinSet<Result<()>>,
         shutdown: &CancellationToken,

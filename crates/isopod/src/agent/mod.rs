@@ -29,7 +29,7 @@ use dns::{ClusterDns, Role};
 use ipnet::IpNet;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Node as NodeObject, Taint};
-use isopod_client::{EventRecorder, Informers, SystemClock};
+use isopod_client::{Client, EventRecorder, Informers, SystemClock};
 use isopod_installation::node::{CRI_SOCKET, NETWORK};
 use isopod_installation::run_dir;
 use isopod_kubelet::SystemLogs;
@@ -114,7 +114,7 @@ impl Node {
     fn offer_metrics(
         &self,
         proxy: &ProxySettings,
-        client: kube::Client,
+        client: Client,
         informers: Informers,
         shutdown: &CancellationToken,
     ) -> Result<()> {
@@ -182,7 +182,7 @@ pub(crate) fn kubelet_config(node: &Node) -> Result<isopod_kubelet::Config> {
 pub(crate) async fn start_node(
     node: Node,
     dns: Option<isopod_proxy::LocalDns>,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
@@ -197,7 +197,7 @@ pub(crate) async fn start_node_with(
     node: Node,
     mut config: isopod_kubelet::Config,
     dns: Option<isopod_proxy::LocalDns>,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
@@ -275,7 +275,7 @@ pub(crate) async fn start_node_with(
 pub(crate) fn enforce_external_policies(
     node: &Node,
     kubelet: &mut isopod_kubelet::Config,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
@@ -292,7 +292,7 @@ pub(crate) fn enforce_external_policies(
 fn run_policies(
     policies: Policies,
     node: &Node,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
@@ -316,7 +316,7 @@ fn run_policies(
 
 /// Keeps routes to the pods of other nodes, which are all in `ranges`.
 pub(crate) fn run_routes(
-    client: kube::Client,
+    client: Client,
     node: &str,
     ranges: &[IpNet],
     overlay: Option<routes::OverlayConfig>,
@@ -334,7 +334,7 @@ pub(crate) fn run_routes(
 fn announce_addresses(
     node: &str,
     node_ips: &[IpAddr],
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     shutdown: &CancellationToken,
 ) {
@@ -347,7 +347,7 @@ fn announce_addresses(
 pub(crate) fn overlay(
     flags: Overlay,
     network: &isopod_network::Network,
-    client: kube::Client,
+    client: Client,
     data_dir: &Path,
     hidden: watch::Receiver<Option<wireguard::UnreachableNode>>,
 ) -> routes::OverlayConfig {
@@ -426,7 +426,7 @@ pub(crate) async fn start(
 
 /// Sets the node's role label, which NodeRestriction forbids the kubelet to set.
 fn label_control_plane(
-    client: kube::Client,
+    client: Client,
     node: &str,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
@@ -457,7 +457,7 @@ fn label_control_plane(
 fn run_proxy(
     config: &Config,
     dns: isopod_proxy::LocalDns,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,

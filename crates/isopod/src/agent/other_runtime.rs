@@ -8,7 +8,7 @@
 use super::Node;
 use crate::flags::RuntimeEndpoints;
 use anyhow::{Context, Result, bail};
-use isopod_client::SystemClock;
+use isopod_client::{Client, SystemClock};
 use isopod_cri::grpc;
 use isopod_installation::node::{ENDPOINT_FILE, external_runtime, shim_pids};
 use isopod_runtime::Runtime;
@@ -47,7 +47,7 @@ pub(crate) fn start_on(
     node: &Node,
     mut config: isopod_kubelet::Config,
     endpoints: RuntimeEndpoints<'_>,
-    client: kube::Client,
+    client: Client,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,
 ) -> Result<()> {

@@ -1,9 +1,11 @@
 //! The node's pod network: the built-in one, or CNI plugins.
+//!
+//! A new pod CIDR restarts no process: DNS and the ingress move to the new gateway.
 
 use super::Node;
 use anyhow::{Context, Result};
 use ipnet::IpNet;
-use isopod_client::{EventRecorder, Informers};
+use isopod_client::{Client, EventRecorder, Informers};
 use isopod_cri::{PodNetwork, RuntimeService};
 use isopod_installation::node::{NETWORK, PLUGINS};
 use isopod_netpolicy::Sandbox;
@@ -28,7 +30,7 @@ pub(crate) enum NodeNetwork {
 }
 
 impl NodeNetwork {
-    pub(super) async fn start(node: &Node, client: kube::Client) -> Result<Self> {
+    pub(super) async fn start(node: &Node, client: Client) -> Result<Self> {
         if node.flags.runtime.external(&node.run_dir).is_some() {
             return Ok(Self::External);
         }

@@ -5,7 +5,7 @@
 
 use crate::flags::ComponentFlags;
 use anyhow::{Context, Result};
-use isopod_client::Informers;
+use isopod_client::{Client, Informers};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
@@ -14,7 +14,7 @@ use tracing::{info, warn};
 pub(super) fn run_proxy(
     flags: &ComponentFlags,
     config: isopod_proxy::Config,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     parts: &mut JoinSet<Result<()>>,
     shutdown: &CancellationToken,

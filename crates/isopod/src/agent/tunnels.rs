@@ -1,6 +1,6 @@
 //! Reverse tunnels to all API servers, for servers that cannot connect to this node directly.
 
-use isopod_client::Servers;
+use isopod_client::{Client, Servers};
 use isopod_kubelet::certificates;
 use isopod_kubelet::tunnel::{self, Reached};
 use isopod_membership::Joined;
@@ -28,7 +28,7 @@ pub(super) fn near(bind: IpAddr, port: u16) -> SocketAddr {
 
 /// A client of one API server with this node's identity, from the stored cluster settings. Unavailable until the
 /// kubelet has a client certificate.
-fn client(url: &str, data_dir: &Path, kubelet_dir: &Path) -> Option<kube::Client> {
+fn client(url: &str, data_dir: &Path, kubelet_dir: &Path) -> Option<Client> {
     if !kubelet_dir.join(certificates::SERVING_FILE).exists() {
         return None;
     }

@@ -29,7 +29,7 @@ pub(crate) async fn client(
     path: &Path,
     master: Option<&str>,
     component: isopod_client::Component,
-) -> Result<kube::Client> {
+) -> Result<isopod_client::Client> {
     isopod_client::from_kubeconfig_at(path, master, component)
         .await
         .with_context(|| format!("--kubeconfig: {}", path.display()))

@@ -4,8 +4,8 @@ use super::serving_certificate::CertificateSource;
 use anyhow::{Context, Result};
 use clap::Args;
 use isopod_cli::tls_files::TlsFile;
-use isopod_client::SystemClock;
-use isopod_component_server::{Delegated, Endpoint, ExtraPage, Memory};
+use isopod_client::{Client, SystemClock};
+use isopod_component_server::{CacheDurations, Delegated, Endpoint, ExtraPage};
 use isopod_metrics::Target;
 use isopod_pki::tls::{Clients, server_config_with, with_sni};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -70,7 +70,7 @@ impl ServingFlags {
         component: ServedComponent,
         page: ExtraPage,
         node: Option<&isopod_kubelet::Tls>,
-        client: kube::Client,
+        client: Client,
         shutdown: CancellationToken,
     ) -> Result<()> {
         let address = self.address(component);
@@ -90,7 +90,7 @@ impl ServingFlags {
         let trust =
             self.client_ca_file.as_deref().map(|path| TlsFile::new("client-ca-file", path).client_trust());
         let trust = trust.transpose()?.or_else(|| node.map(|node| node.clients.clone()));
-        let delegated = Delegated::new(client, trust, Memory::default());
+        let delegated = Delegated::new(client, trust, CacheDurations::default());
         let clients = Clients::Optional { hint_pem: String::new() };
         let tls = server_config_with(shown, &clients, &["http/1.1"], &self.tls.options()?)?;
         let tls = with_sni(&tls, &self.sni.certificates()?, self.bind_address);

@@ -60,7 +60,7 @@ impl AcmeFlags {
     /// `None` without `--acme-email`.
     pub(crate) fn load(
         &self,
-        client: impl FnOnce() -> kube::Client,
+        client: impl FnOnce() -> isopod_client::Client,
         is_elected: bool,
     ) -> Result<Option<Acme>> {
         let Some(email) = self.acme_email.clone() else { return Ok(None) };

@@ -11,6 +11,9 @@
 //! ports, ends with the supervisor. An ordinary user calls this crate as root of a user namespace. All calls block.
 //!
 //! [`fake_nodes`] are apart from all that: they run in a server, and have no process.
+//!
+//! A cluster's state is one directory, and its processes, cgroups and ports end with its supervisor. It changes no
+//! link, route or nftables rule of the host, and paths in a node's root are resolved without leaving that root.
 
 mod cgroup;
 mod client;

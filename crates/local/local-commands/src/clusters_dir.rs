@@ -19,6 +19,7 @@ pub(crate) struct ClustersDirArgs {
 }
 
 /// A variable of the user, unless it is empty.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub(crate) fn variable(name: &str) -> Option<PathBuf> {
     std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
 }

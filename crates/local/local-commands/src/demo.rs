@@ -11,7 +11,7 @@ use isopod_api::json;
 use isopod_api::view::View;
 use isopod_api::view::apps::Deployment;
 use isopod_api::view::core::{NodeSelector, Pod, PodPhase, Service};
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_connections::limits::ConnectionLimit;
 use isopod_installation::admin;
 use isopod_installation::directories::Directories;
@@ -44,6 +44,7 @@ pub struct DemoArgs {
 
 impl DemoArgs {
     /// The local cluster to use; `None` for the server of the data directory.
+    #[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
     pub fn local_cluster(&self) -> Result<Option<ClusterDir>> {
         let named = |name: &Name| Ok(Some(self.clusters_dir.state()?.cluster(name)));
         if let Some(name) = &self.cluster {
@@ -191,7 +192,7 @@ async fn request(address: &str) -> Result<String> {
     body.and_then(|b| b.strip_prefix("Hello from ").map(str::to_owned)).context("unexpected response")
 }
 
-async fn rolled_out(client: kube::Client) -> Result<()> {
+async fn rolled_out(client: Client) -> Result<()> {
     let done = |deployment: &Deployment| {
         let status = deployment.status();
         status.observed_generation() == deployment.metadata().generation()
@@ -254,7 +255,7 @@ pub fn run(args: DemoArgs) -> LocalBoxFuture<'static, Result<()>> {
     })
 }
 
-async fn local_client(cluster: &ClusterDir) -> Result<kube::Client> {
+async fn local_client(cluster: &ClusterDir) -> Result<Client> {
     cluster.read_spec()?;
     let (name, path) = (cluster.name(), cluster.kubeconfig());
     ensure!(cluster.is_running(), "cluster {name} is stopped: run `isopod cluster start {name}`");
@@ -262,7 +263,7 @@ async fn local_client(cluster: &ClusterDir) -> Result<kube::Client> {
 }
 
 /// Runs [`report`] in a pod, and prints its output.
-async fn report_from_pod(client: kube::Client, address: &str) -> Result<()> {
+async fn report_from_pod(client: Client, address: &str) -> Result<()> {
     let pods: Api<Pod> = Api::namespaced(client.clone(), NAMESPACE);
     // A name of its own, since the pod of an interrupted demo may still exist.
     let name = format!("{CLIENT}-{}", jiff::Timestamp::now().as_millisecond());

@@ -58,6 +58,7 @@ impl Scope {
 }
 
 /// `XDG_RUNTIME_DIR`, unless it is another user's, as after `su`.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub(super) fn runtime_dir() -> Option<PathBuf> {
     let directory = PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?);
     (directory.is_absolute() && directory.metadata().ok()?.uid() == geteuid().as_raw()).then_some(directory)

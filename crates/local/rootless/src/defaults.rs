@@ -14,6 +14,7 @@ fn below(value: Option<OsString>, home: Option<PathBuf>, default: &str) -> Optio
     Some(from_variable.or(in_home)?.join("isopod"))
 }
 
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 fn base(variable: &str, default: &str) -> Option<PathBuf> {
     // Without the variable, `home_dir` would ask for the home of UID 0 in the namespace.
     below(std::env::var_os(variable), std::env::var_os("HOME").map(PathBuf::from), default)

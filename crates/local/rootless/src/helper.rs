@@ -70,6 +70,7 @@ pub(super) fn stop(helpers: &[Process]) {
 }
 
 /// Finds a program in `PATH`, or names the Debian package that has it.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub(super) fn find_program(name: &str, package: &str) -> Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
     let is_program = |file: &PathBuf| {

@@ -25,6 +25,7 @@ struct IdMap {
 
 impl IdMapping {
     /// Fails with the remedy if a program or the IDs are missing.
+    #[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
     pub(super) fn of_this_user() -> Result<Self> {
         let (uid, gid) = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         // A directory server that is unreachable leaves only the variable.

@@ -9,7 +9,7 @@ use crate::rules::{RuleSettings, Rules, SkippedRule};
 use hickory_proto::rr::Name;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::ConfigMap;
-use isopod_client::{EventRecorder, EventType, Watch, object_reference};
+use isopod_client::{Client, EventRecorder, EventType, Watch, object_reference};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ impl RuleWatch {
     /// For the server that listens `at` these addresses.
     pub(crate) fn new(
         config: &Config,
-        client: kube::Client,
+        client: Client,
         domain: Name,
         at: &[SocketAddr],
         resolver: Arc<Resolver>,

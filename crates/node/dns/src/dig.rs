@@ -1,4 +1,5 @@
 //! Tests that query the server on loopback with `dig`.
+#![allow(clippy::disallowed_types, reason = "only tests run the program")]
 
 use crate::cache::Dnssec;
 use crate::config::Config;

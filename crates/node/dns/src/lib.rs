@@ -50,7 +50,7 @@ use tokio_util::sync::CancellationToken;
 /// Serves until `shutdown`.
 pub fn run(
     config: Config,
-    client: kube::Client,
+    client: isopod_client::Client,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {

@@ -23,10 +23,10 @@ use isopod_api::view::discovery::{
 use isopod_api::view::meta::{ObjectMeta, OwnerReference};
 use isopod_api::well_known::SERVICE_NAME;
 use isopod_backoff::Backoff;
+use isopod_client::Client;
 use isopod_client::api_error::is_conflict;
 use isopod_client::{Api, Informers, ObjectKey};
 use isopod_connections::handover::Departure;
-use kube::Client;
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -1,8 +1,9 @@
 //! Decides from IngressClasses and GatewayClasses which Ingresses and Gateways this controller serves.
 
 use crate::claims::Sharing;
-use crate::item::{Item, non_empty, text};
+use crate::item::{Item, non_empty};
 use crate::objects::ClusterObjects;
+use isopod_api::view::gateway::GatewayClass;
 use isopod_api::view::networking::IngressClass;
 use jiff::Timestamp;
 use std::sync::Arc;
@@ -67,10 +68,10 @@ impl<'a> IngressClasses<'a> {
 }
 
 pub(crate) fn is_our_gateway_class(class: &Item<'_>) -> bool {
-    text(class.spec(), "controllerName") == Some(GATEWAY_CONTROLLER)
+    class.view::<GatewayClass>().spec().controller_name() == GATEWAY_CONTROLLER
 }
 
 pub(crate) fn is_our_gateway(gateway: &Item<'_>, classes: &[Item<'_>]) -> bool {
-    let name = text(gateway.spec(), "gatewayClassName");
-    classes.iter().any(|class| is_our_gateway_class(class) && Some(class.name()) == name)
+    let name = gateway.gateway_spec().gateway_class_name();
+    classes.iter().any(|class| is_our_gateway_class(class) && class.name() == name)
 }

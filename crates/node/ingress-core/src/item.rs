@@ -1,6 +1,8 @@
-//! An API object of any kind. Ingresses are read through their view, and Gateway API objects as JSON.
+//! An API object of any kind.
 
 use isopod_api::Value;
+use isopod_api::view::View;
+use isopod_api::view::gateway::{Gateway, GatewaySpec, Route, RouteSpec};
 use isopod_api::view::meta::ObjectMeta;
 use isopod_api::view::networking::{Ingress, IngressSpec};
 
@@ -100,9 +102,19 @@ impl<'a> Item<'a> {
         self.data.view::<Ingress>().spec()
     }
 
-    /// The `spec` of a custom resource.
-    pub(crate) fn spec(&self) -> &'a Value {
-        &self.data["spec"]
+    /// The object as a kind of the Gateway API.
+    pub(crate) fn view<T: View>(&self) -> &'a T {
+        self.data.view()
+    }
+
+    /// The `spec` of a Gateway.
+    pub(crate) fn gateway_spec(&self) -> &'a GatewaySpec {
+        self.view::<Gateway>().spec()
+    }
+
+    /// The `spec` of a route of any kind.
+    pub(crate) fn route_spec(&self) -> &'a RouteSpec {
+        self.view::<Route>().spec()
     }
 }
 
@@ -111,17 +123,7 @@ pub(crate) fn non_empty(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-/// A text field, unless it is absent or empty.
-pub(crate) fn text<'v>(value: &'v Value, field: &str) -> Option<&'v str> {
-    value.get(field)?.as_str().and_then(non_empty)
-}
-
-/// A list field; empty where it is absent.
-pub(crate) fn list<'v>(value: &'v Value, field: &str) -> &'v [Value] {
-    value.get(field).and_then(Value::as_array).map_or(&[], Vec::as_slice)
-}
-
 /// A port number.
-pub(crate) fn port(value: &Value) -> Option<u16> {
-    value.as_u64().and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0)
+pub(crate) fn port(number: Option<i64>) -> Option<u16> {
+    u16::try_from(number?).ok().filter(|port| *port > 0)
 }

@@ -7,7 +7,7 @@ use crate::acme;
 use crate::classes::{GATEWAY_CONTROLLER, IngressClasses, is_our_gateway_class};
 use crate::endpoints::has_port;
 use crate::ingress::{service_backends, sockets};
-use crate::item::{Item, Kind, list, non_empty, port, text};
+use crate::item::{Item, Kind, non_empty, port};
 use crate::objects::{ClusterObjects, Lookup};
 use crate::ports::{Socket, Transport};
 use crate::table::{Backend, PortName};
@@ -16,6 +16,7 @@ use isopod_api::keys::{
     ACME_RETRY, ENABLE_UNDERSCORES_IN_HEADERS, HTTPS_REDIRECT, SERVICE_TYPE, SHARE_HOSTS_WITH,
 };
 use isopod_api::view::core::Service;
+use isopod_api::view::gateway::Route;
 use isopod_api::view::networking::Ingress;
 use std::collections::BTreeMap;
 
@@ -54,8 +55,8 @@ pub fn obstacles(
         add(Kind::Ingress, ingress, findings);
     }
     for gateway in &world.gateways {
-        let name = text(gateway.spec(), "gatewayClassName");
-        let class = world.gateway_classes.iter().find(|class| Some(class.name()) == name);
+        let name = gateway.gateway_spec().gateway_class_name();
+        let class = world.gateway_classes.iter().find(|class| class.name() == name);
         if let Some(class) = class.filter(|class| is_our_gateway_class(class)) {
             add(Kind::Gateway, gateway, of_gateway(gateway, class, lookup, taken));
         }
@@ -205,7 +206,7 @@ fn of_gateway(
     lookup: &dyn Lookup,
     taken: &BTreeMap<Socket, PortHolder>,
 ) -> Vec<Finding> {
-    let listeners = list(gateway.spec(), "listeners");
+    let listeners = gateway.gateway_spec().listeners();
     let mut findings = of_common_annotations(gateway, lookup);
     if class.annotation(SERVICE_TYPE).is_some_and(|kind| !["ClusterIP", "LoadBalancer"].contains(&kind)) {
         let text = format!(
@@ -217,27 +218,27 @@ fn of_gateway(
     // A dedicated Gateway's Service is in its namespace, and gets the events about its ports.
     if class.annotation(SERVICE_TYPE).is_none() {
         findings.extend(listeners.iter().filter_map(|listener| {
-            let is_udp = text(listener, "protocol") == Some("UDP");
+            let is_udp = listener.protocol() == "UDP";
             let transport = if is_udp { Transport::Udp } else { Transport::Tcp };
-            port_in_use(Socket { port: port(&listener["port"])?.into(), transport }, taken)
+            port_in_use(Socket { port: port(listener.port())?.into(), transport }, taken)
         }));
     }
     if acme::wants_certificate(gateway) {
-        let references = listeners.iter().flat_map(|listener| list(&listener["tls"], "certificateRefs"));
+        let references = listeners.iter().flat_map(|listener| listener.tls().certificate_refs());
         let own =
-            references.filter(|to| text(to, "namespace").is_none_or(|name| name == gateway.namespace()));
-        findings.extend(acme_is_off(gateway, own.filter_map(|to| text(to, "name")), lookup));
+            references.filter(|to| non_empty(to.namespace()).is_none_or(|name| name == gateway.namespace()));
+        findings.extend(acme_is_off(gateway, own.filter_map(|to| non_empty(to.name())), lookup));
     }
     findings
 }
 
 /// Repeats the route's condition, which has been through the checks of ReferenceGrants and so reveals nothing.
 fn of_route(route: &Item<'_>) -> Vec<Finding> {
-    let parents = list(&route.data["status"], "parents").iter();
-    let ours = parents.filter(|parent| text(parent, "controllerName") == Some(GATEWAY_CONTROLLER));
-    ours.flat_map(|parent| list(parent, "conditions"))
-        .filter(|condition| text(condition, "reason") == Some(BACKEND_NOT_FOUND))
-        .filter_map(|condition| text(condition, "message"))
+    let parents = route.view::<Route>().status().parents().iter();
+    let ours = parents.filter(|parent| parent.controller_name() == GATEWAY_CONTROLLER);
+    ours.flat_map(|parent| parent.conditions())
+        .filter(|condition| condition.reason() == BACKEND_NOT_FOUND)
+        .filter_map(|condition| non_empty(condition.message()))
         .map(|cause| (BACKEND_NOT_FOUND, format!("{cause}: correct the route's backendRefs or the Service")))
         .collect()
 }

@@ -111,7 +111,7 @@ fn measure((count, rounds): (usize, usize)) {
     let begun = Instant::now();
     let running = {
         let _runtime = runtime.enter();
-        tokio::spawn(isopod_ingress::run(config, api.client(), stop.clone()))
+        tokio::spawn(isopod_ingress::run(config, api.client().into(), stop.clone()))
     };
     let at: SocketAddr = "127.0.0.1:20080".parse().expect("an address");
     let all = until(begun, "the last host is served", || is_served(at, &format!("h{}.example", count - 1)));

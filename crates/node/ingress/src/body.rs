@@ -1,7 +1,7 @@
 //! Streams response bodies to clients.
 
+use crate::concurrency_limits::RequestPermit;
 use crate::connection::Connection;
-use crate::places::RequestPermit;
 use crate::upload::Error;
 use crate::upstream::server::Server;
 use bytes::Bytes;

@@ -5,10 +5,10 @@ use crate::Config;
 use crate::acme::challenges::Challenges;
 use crate::acme::{self, Demand};
 use crate::agents::{self, Listeners};
+use crate::concurrency_limits::Limits;
 use crate::dedicated::DedicatedServices;
 use crate::named::PENDING_MAX;
 use crate::open_ports::OpenPorts;
-use crate::places::Limits;
 use crate::proxy::{Proxy, Routing};
 use crate::publish;
 use crate::reports::Reports;
@@ -19,12 +19,12 @@ use crate::watches::{Changes, Wake, Watcher};
 use futures::future::BoxFuture;
 use isopod_api::view::networking::Ingress;
 use isopod_backoff::Backoff;
+use isopod_client::Client;
 use isopod_client::{Clock, ObjectKey, SystemClock};
 use isopod_ingress_core::{
     ClusterObjects, Draft, Kind, NAME, Outcome, Owner, Pages, Socket, Status, evaluate, is_used,
     should_be_default,
 };
-use kube::Client;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -14,9 +14,9 @@ use isopod_api::view::core::{
 use isopod_api::view::discovery::EndpointSlice;
 use isopod_api::view::meta::{ObjectMeta, OwnerReference};
 use isopod_client::Api;
+use isopod_client::Client;
 use isopod_client::ObjectKey;
 use isopod_ingress_core::{DedicatedGateway, MANAGED_BY, MANAGER, ServiceType, Socket};
-use kube::Client;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};

@@ -6,7 +6,7 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::apiextensions::CustomResourceDefinition;
 use isopod_api::view::core::Namespace;
 use isopod_api::view::meta::PartialObjectMetadata;
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::{AnyObject, View};
 use isopod_client::{Change, Informer, Scope};
 use kube::core::ApiResource;
 use std::collections::BTreeMap;
@@ -31,7 +31,7 @@ const KINDS: [(&str, &[&str]); 10] = [
 const INSTALL_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// A resource and its objects.
-pub(crate) type WatchedKind = (ApiResource, Informer<CustomObject>);
+pub(crate) type WatchedKind = (ApiResource, Informer<AnyObject>);
 
 /// The watches that run while the Gateway API is installed.
 pub(crate) struct GatewayApi {
@@ -137,7 +137,7 @@ impl GatewayApi {
 
     /// The objects of each kind, by its plural.
     pub(crate) fn objects(&self) -> BTreeMap<&'static str, Vec<Value>> {
-        let values = |informer: &Informer<CustomObject>| {
+        let values = |informer: &Informer<AnyObject>| {
             informer.store().list().iter().map(|object| object.json().clone()).collect()
         };
         self.kinds.iter().map(|(plural, ((_, informer), _))| (*plural, values(informer))).collect()

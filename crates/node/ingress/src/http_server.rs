@@ -1,7 +1,7 @@
 //! Serves the HTTP requests of one connection: on the [fast path](crate::direct) as long as possible, then with hyper.
 
+use crate::concurrency_limits::ConnectionPermit;
 use crate::direct;
-use crate::places::ConnectionPermit;
 use crate::proxy::Proxy;
 use crate::stream::Stream;
 use http::header::CONNECTION;

@@ -7,9 +7,9 @@
 //! | TLS | passed through, or terminated and forwarded, if a stream takes its server name; else served as HTTPS |
 
 use crate::client_hello::{self, HANDSHAKE_RECORD};
+use crate::concurrency_limits::ConnectionPermit;
 use crate::http_server;
 use crate::peek::peek;
-use crate::places::ConnectionPermit;
 use crate::proxy::{Proxy, Routing};
 use crate::stream::{Socket, Stream};
 use crate::tls_server::TlsServer;

@@ -94,7 +94,8 @@ mod tests {
     async fn only_objects_requested_by_an_evaluation_are_watched() {
         let api = FakeApi::default();
         api.put("api/v1/configmaps", json!({"metadata": {"namespace": "d", "name": "ca"}}));
-        let watcher = Watcher { client: api.client(), shutdown: Default::default(), wake: Arc::default() };
+        let watcher =
+            Watcher { client: api.client().into(), shutdown: Default::default(), wake: Arc::default() };
         let watches = NamedWatches::<ConfigMap>::new(watcher.clone(), Informers::namespaced);
         let evaluate = |name| watches.keep_requested_by(|| Some(watches.request("d", name).is_some()));
 

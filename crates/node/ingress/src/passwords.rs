@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use isopod_api::view::core::Secret;
-use isopod_api::view::{Base64, Dict};
+use isopod_api::view::{Base64, StringMap};
 use isopod_client::Informer;
 use isopod_ingress_core::{BasicAuth, PasswordProblem, Secret as SecretName, SecretFormat};
 use parking_lot::Mutex;
@@ -32,7 +32,7 @@ type Texts = Arc<BTreeMap<String, String>>;
 pub(crate) struct Passwords {
     secrets: Mutex<BTreeMap<SecretName, SecretWatch>>,
     /// The data that each Secret last had, so that a request does not decode it.
-    decoded: Mutex<BTreeMap<SecretName, (Dict<Base64>, Texts)>>,
+    decoded: Mutex<BTreeMap<SecretName, (StringMap<Base64>, Texts)>>,
     hashing: Hashing,
 }
 

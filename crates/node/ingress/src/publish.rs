@@ -7,6 +7,7 @@ use crate::agents::{Announcement, Listeners};
 use crate::service_endpoints::is_managed;
 use isopod_api::keys::{DEDICATED_GATEWAY, INGRESS_AGENTS_MANAGER, SERVICE_TYPE};
 use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{
     IPFamilyPolicy, Node, Service, ServiceExternalTrafficPolicy, ServicePort, ServiceSpec, ServiceType,
@@ -16,15 +17,14 @@ use isopod_api::view::meta::{ObjectMeta, OwnerReference};
 use isopod_api::view::networking::{IngressClass, IngressClassSpec};
 use isopod_api::well_known::{ENDPOINT_SLICE_MANAGED_BY, SERVICE_NAME};
 use isopod_client::Api;
+use isopod_client::Client;
 use isopod_client::ObjectKey;
 use isopod_ingress_core::{
     GATEWAY_CONTROLLER, INGRESS_CONTROLLER, MANAGED_BY, MANAGER, NAME, Socket, Transport,
 };
 use isopod_rules::load_balancer::FIXED_ADDRESSES;
-use kube::Client;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
-use kube::core::{ApiResource, DynamicObject};
-use serde_json::json;
+use kube::core::ApiResource;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
@@ -81,9 +81,10 @@ pub(crate) async fn gateway_class(
     dedicates: bool,
 ) -> Result<(), kube::Error> {
     let mut class =
-        DynamicObject::new(NAME, classes).data(json!({"spec": {"controllerName": GATEWAY_CONTROLLER}}));
+        AnyObject::from_json(isopod_api::json!({"apiVersion": classes.api_version, "kind": classes.kind,
+        "metadata": {"name": NAME}, "spec": {"controllerName": GATEWAY_CONTROLLER}}));
     if dedicates {
-        class.metadata.annotations = Some([(SERVICE_TYPE.to_owned(), "LoadBalancer".to_owned())].into());
+        class.meta_mut().annotations_mut().insert(SERVICE_TYPE, "LoadBalancer");
     }
     create(&Api::all_with(client.clone(), classes), class).await
 }

@@ -5,10 +5,10 @@ use crate::publish::settled;
 use crate::sources::Sources;
 use futures::StreamExt;
 use isopod_api::view::networking::Ingress;
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::{AnyObject, View};
+use isopod_client::Client;
 use isopod_client::{Api, Clock, EventRecorder, EventType, ObjectKey, SystemClock};
 use isopod_ingress_core::{CERTIFICATE_MISSING, Kind, Socket, Status, Warning, obstacles};
-use kube::Client;
 use kube::api::PostParams;
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
@@ -131,9 +131,9 @@ impl Reports {
     async fn write_custom(&self, status: Status, sources: &Sources) -> Result<(), kube::Error> {
         let Some((resource, objects)) = sources.kind(status.kind) else { return Ok(()) };
         let Some(object) = objects.store().find(&status.namespace, &status.name) else { return Ok(()) };
-        let mut object = CustomObject::clone(&object);
+        let mut object = AnyObject::clone(&object);
         object.json_mut()["status"] = status.status;
-        let api: Api<CustomObject> = match status.namespace.as_str() {
+        let api: Api<AnyObject> = match status.namespace.as_str() {
             "" => Api::all_with(self.client.clone(), resource),
             namespace => Api::namespaced_with(self.client.clone(), namespace, resource),
         };

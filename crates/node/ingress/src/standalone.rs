@@ -1,6 +1,6 @@
 //! The proxy without a cluster, for tests and benchmarks.
 
-use crate::places::Limits;
+use crate::concurrency_limits::Limits;
 use crate::upstream::Cluster;
 use crate::{listener, proxy};
 use isopod_api::view::View;

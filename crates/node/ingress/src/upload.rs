@@ -3,7 +3,7 @@
 //!
 //! Trailers are dropped, as in nginx. A backend may merge them into the headers, after those were checked.
 
-use crate::places::RequestPermit;
+use crate::concurrency_limits::RequestPermit;
 use crate::proxy::timeouts::SILENCE_MAX;
 use bytes::{Bytes, BytesMut};
 use hyper::body::{Body, Frame, SizeHint};

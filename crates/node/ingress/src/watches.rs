@@ -1,9 +1,9 @@
 //! Groups of watches that end together, and how they wake the controller.
 
 use isopod_api::kind::{ApiObject, BuiltInKind};
-use isopod_api::view::CustomObject;
+use isopod_api::view::AnyObject;
+use isopod_client::Client;
 use isopod_client::{Change, Informer, Informers, ObjectKey, Scope};
-use kube::Client;
 use kube::core::ApiResource;
 use parking_lot::Mutex;
 use std::collections::HashSet;
@@ -123,7 +123,7 @@ impl Watches {
     }
 
     /// Watches all objects of a custom resource.
-    pub(crate) fn objects(&self, resource: &ApiResource) -> Informer<CustomObject> {
+    pub(crate) fn objects(&self, resource: &ApiResource) -> Informer<AnyObject> {
         self.follow(self.informers.custom(resource, Scope::default()), |_| true)
     }
 }

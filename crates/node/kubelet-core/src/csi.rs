@@ -9,7 +9,7 @@ use isopod_api::view::core::PersistentVolumeAccessMode::{
 };
 use isopod_api::view::core::{ClaimResourceStatus, PersistentVolume, PersistentVolumeClaim, Pod};
 use isopod_api::view::storage::{CSIDriver, VolumeAttachment};
-use isopod_api::view::{Amount, List, OneOf};
+use isopod_api::view::{List, OneOf, QuantityString};
 
 use crate::resources::amount;
 
@@ -132,21 +132,24 @@ pub fn size_known(claim: &PersistentVolumeClaim) -> i64 {
     bytes(claim.status().capacity().get(STORAGE))
 }
 
-fn bytes(size: Option<&Amount>) -> i64 {
+fn bytes(size: Option<&QuantityString>) -> i64 {
     size.map_or(0, |q| amount(STORAGE, q))
 }
 
-fn allocated(claim: &PersistentVolumeClaim) -> Option<&Amount> {
+fn allocated(claim: &PersistentVolumeClaim) -> Option<&QuantityString> {
     claim.status().allocated_resources().get(STORAGE)
 }
 
-fn capacity(volume: &PersistentVolume) -> Option<&Amount> {
+fn capacity(volume: &PersistentVolume) -> Option<&QuantityString> {
     volume.spec().capacity().get(STORAGE)
 }
 
 /// The size to expand a volume to. After a request was lowered, the resizer allocates less than the PV's capacity.
 #[must_use]
-pub fn target_size<'a>(claim: &'a PersistentVolumeClaim, volume: &'a PersistentVolume) -> Option<&'a Amount> {
+pub fn target_size<'a>(
+    claim: &'a PersistentVolumeClaim,
+    volume: &'a PersistentVolume,
+) -> Option<&'a QuantityString> {
     allocated(claim).or_else(|| capacity(volume))
 }
 

@@ -5,7 +5,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::memory::{ContainerMemory, Image};
+use crate::pod_state::{ContainerMemory, Image};
 
 /// Retry delay after a failure that the pod's owner or the node's administrator may fix at any time.
 const SHORT_RETRY: SignedDuration = SignedDuration::from_secs(10);

@@ -2,9 +2,9 @@
 //! state, probe results, the kubelet's per-pod state and the time.
 //!
 //! Invariants: nothing here reads a clock, a file or a socket; the same input gives the same plan; a step is not
-//! planned again while [`Memory::in_flight`] lists it.
+//! planned again while [`PodState::in_flight`] lists it.
 //!
-//! Read in this order: [`observed`] (runtime state), [`memory`] (per-pod state), [`plan`](mod@plan) (next steps),
+//! Read in this order: [`observed`] (runtime state), [`pod_state`] (per-pod state), [`plan`](mod@plan) (next steps),
 //! [`status`](mod@status) (pod status). The other modules hold the rules that those use: restart policy, back-off,
 //! failures, probes, resources and cgroups, environment, DNS, node admission and eviction ranking.
 #![warn(missing_docs)]
@@ -25,12 +25,12 @@ pub mod hash;
 pub mod hosts;
 pub mod huge_pages;
 pub mod lifecycle;
-pub mod memory;
 pub mod memory_qos;
 pub mod numa;
 pub mod observed;
 pub mod phase;
 pub mod plan;
+pub mod pod_state;
 pub mod preempt;
 pub mod probe;
 mod recalled;
@@ -54,7 +54,7 @@ pub mod volumes;
 pub use backoff::BackOff;
 pub use faults::{ImageFailure, ImageFault, LaunchError, LaunchFault};
 pub use lifecycle::{Lifecycle, Progress};
-pub use memory::{ContainerMemory, Ending, Image, ImageFacts, Memory, Op, ProbeResults};
 pub use observed::{Container, ContainerState, Observed, Sandbox};
 pub use plan::{Action, Input, Notice, Plan, plan};
+pub use pod_state::{ContainerMemory, Ending, Image, ImageFacts, Op, PodState, ProbeResults};
 pub use status::{Host, status};

@@ -8,8 +8,8 @@
 
 pub mod assign;
 pub mod checkpoint;
+pub mod cpu_manager;
 mod distribute;
 pub mod hints;
 pub mod memory;
-pub mod processors;
 pub mod topology;

@@ -19,12 +19,12 @@ use isopod_rules::pod::is_terminal;
 use jiff::{SignedDuration, Timestamp};
 
 use crate::lifecycle::Progress;
-use crate::memory::{Ending, ImageFacts, Memory, Op};
 use crate::observed::{Container, ContainerState, Observed, Sandbox};
+use crate::pod_state::{Ending, ImageFacts, Op, PodState};
 use crate::spec::{self, Role};
 use crate::{restart, restart_all, terminate};
 
-/// The inputs of planning, besides the [`Memory`].
+/// The inputs of planning, besides the [`PodState`].
 #[derive(Clone, Copy, Debug)]
 pub struct Input<'a> {
     /// The pod as the API (or a manifest) has it.
@@ -125,7 +125,7 @@ pub struct Notice {
 /// The outcome of planning.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// Steps to begin now. Each is already recorded as in progress in the [`Memory`].
+    /// Steps to begin now. Each is already recorded as in progress in the [`PodState`].
     pub actions: Vec<Action>,
     /// Events to publish.
     pub notices: Vec<Notice>,
@@ -142,9 +142,11 @@ pub struct Plan {
 }
 
 /// Plans the next steps, and records them in `memory` as in progress.
-pub fn plan(input: &Input<'_>, memory: &mut Memory) -> Plan {
+pub fn plan(input: &Input<'_>, memory: &mut PodState) -> Plan {
     memory.start_time.get_or_insert(input.now);
-    memory.was_deleted |= input.pod.metadata().is_deleting();
+    if input.pod.metadata().is_deleting() {
+        memory.note_deleted();
+    }
     let mut planner = Planner { input: *input, memory, out: Plan::default() };
     planner.check_deadline();
     if planner.over() {
@@ -165,7 +167,7 @@ pub fn plan(input: &Input<'_>, memory: &mut Memory) -> Plan {
 /// The working state of one call to [`plan`].
 pub(crate) struct Planner<'a, 'm> {
     pub(crate) input: Input<'a>,
-    pub(crate) memory: &'m mut Memory,
+    pub(crate) memory: &'m mut PodState,
     pub(crate) out: Plan,
 }
 
@@ -173,8 +175,7 @@ impl Planner<'_, '_> {
     /// Whether the pod must not run: it is deleted, terminated by the kubelet, or complete.
     fn over(&self) -> bool {
         let pod = self.input.pod;
-        self.memory.was_deleted
-            || self.memory.removed
+        self.memory.presence != crate::pod_state::Presence::Present
             || self.memory.ending.is_some()
             || is_terminal(pod)
             || (!self.memory.restarting_all && self.complete())
@@ -226,7 +227,7 @@ impl Planner<'_, '_> {
     /// evicted, or has finished and its disk space is needed. The status keeps what the containers last reported.
     fn remove_dead(&mut self) {
         let observed = self.input.observed;
-        let purge = self.out.progress.is_released() && (self.memory.purge || self.gives_up_storage());
+        let purge = self.out.progress.is_released() && (self.memory.is_removed() || self.gives_up_storage());
         for c in &observed.containers {
             let newer_dead =
                 observed.containers.iter().any(|o| o.name == c.name && o.attempt > c.attempt && o.exited());
@@ -252,7 +253,11 @@ impl Planner<'_, '_> {
                 self.act_once(Op::RemoveSandbox(s.id.clone()), Action::RemoveSandbox { id: s.id.clone() });
             }
         }
-        if purge && self.memory.purge && observed.sandboxes.is_empty() && observed.containers.is_empty() {
+        if purge
+            && self.memory.is_removed()
+            && observed.sandboxes.is_empty()
+            && observed.containers.is_empty()
+        {
             self.out.progress = Progress::Purged;
         }
     }
@@ -263,7 +268,7 @@ impl Planner<'_, '_> {
         let terminal = is_terminal(self.input.pod);
         let was_evicted = self.input.pod.status().reason() == "Evicted";
         self.memory.ending.as_ref().is_some_and(|e| e.reason == "Evicted")
-            || (terminal && (was_evicted || self.memory.reclaim))
+            || (terminal && (was_evicted || self.memory.reclaims_storage))
     }
 
     /// Stops every sandbox, also one that has died: as upstream, that is repeated until its network is released. Returns
@@ -329,7 +334,7 @@ pub fn usable_sandbox<'a>(pod: &Pod, observed: &'a Observed) -> Option<&'a Sandb
 
 /// Whether a running container counts as started: its postStart hook is done and its startup probe passed.
 #[must_use]
-pub fn started(c: &Spec, o: &Container, memory: &Memory) -> bool {
+pub fn started(c: &Spec, o: &Container, memory: &PodState) -> bool {
     o.running()
         && !(has_post_start(c) && memory.busy(&Op::Launch(c.name().to_owned())))
         && (!c.startup_probe().is_set() || memory.probed(&o.id).startup == Some(true))
@@ -347,7 +352,7 @@ mod tests {
 
     #[test]
     fn a_pod_whose_deletion_is_undone_does_not_start_again() {
-        let (observed, mut memory) = (crate::Observed::default(), Memory::default());
+        let (observed, mut memory) = (crate::Observed::default(), PodState::default());
         for metadata in ["{deletionTimestamp: '1970-01-01T00:00:00Z'}", "{}"] {
             let text = format!("{{metadata: {metadata}, spec: {{containers: [{{name: c}}]}}}}");
             let pod = isopod_api::yaml::from_slice(text.as_bytes()).unwrap();

@@ -7,7 +7,7 @@ use isopod_api::view::core::Pod;
 use isopod_rules::qos::QosClass;
 
 use crate::admit::{self, Refusal, Shortfall};
-use crate::memory::Ending;
+use crate::pod_state::Ending;
 use crate::resources::{self, Amounts};
 
 /// The indexes in `others` of the pods to preempt. Each of `others` comes with whether it is static.

@@ -4,6 +4,8 @@
 //! Initially a startup probe is unknown, a liveness probe counts as passed and a readiness probe as failed. A startup
 //! probe is not run again after it succeeds. After a liveness or startup probe fails, probing stops until the container
 //! is replaced.
+//!
+//! A probe that the node cannot send does not count as failed.
 
 use isopod_api::view::core::Probe;
 use jiff::{SignedDuration, Timestamp};

@@ -175,9 +175,9 @@ mod tests {
         let capacity = amounts(&[("cpu", 10_000), ("memory", 10 * GI), ("ephemeral-storage", 1000)]);
         let hard = |signal, value| Threshold::hard(signal, value);
         let thresholds = [
-            hard(Signal::MemoryAvailable, Value::Amount(GI)),
+            hard(Signal::MemoryAvailable, Value::QuantityString(GI)),
             hard(Signal::NodefsAvailable, Value::Percent(10.0)),
-            Threshold { grace_ms: 1, ..hard(Signal::MemoryAvailable, Value::Amount(5 * GI)) },
+            Threshold { grace_ms: 1, ..hard(Signal::MemoryAvailable, Value::QuantityString(5 * GI)) },
         ];
         let free = kept_free(&capacity, &thresholds);
         assert_eq!(free, amounts(&[("ephemeral-storage", 100), ("memory", GI)]));

@@ -10,7 +10,7 @@ use isopod_api::json;
 use isopod_api::release::Gate;
 use isopod_api::release::changes::kubelet::RESIZE_PROGRESS_EVENTS;
 use isopod_api::view::core::{Container, Node, Pod, PodSpec, PodStatus, ResourceRequirements};
-use isopod_api::view::{Amount, Dict, View};
+use isopod_api::view::{QuantityString, StringMap, View};
 use isopod_rules::qos::QosClass;
 use isopod_rules::resources::Kind;
 
@@ -98,14 +98,14 @@ pub fn recalled(pod: &Pod, status: &PodStatus) -> Option<ResourceRequirements> {
 #[must_use]
 pub fn for_status(pod: &Pod) -> ResourceRequirements {
     let level = pod.spec().resources();
-    let quantities = |amounts: Amounts, written: &Dict<Amount>| {
+    let quantities = |amounts: Amounts, written: &StringMap<QuantityString>| {
         let one = |(name, amount): (String, i64)| {
             // An amount is rounded, and the spec may have a fraction of a byte.
             let same = written.get(&name).filter(|q| resources::amount(&name, q) == amount);
-            let text = same.map_or_else(|| reserve::text(&name, amount), Amount::to_string);
+            let text = same.map_or_else(|| reserve::text(&name, amount), QuantityString::to_string);
             (name, text)
         };
-        amounts.into_iter().map(one).collect::<Dict<Amount>>()
+        amounts.into_iter().map(one).collect::<StringMap<QuantityString>>()
     };
     ResourceRequirements::default()
         .with_or_omit(

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use isopod_api::quantity::Quantity;
 use isopod_api::resource_list::{ResourceList, peak};
 use isopod_api::view::core::{Container, Pod, ResourceRequirements};
-use isopod_api::view::{Amount, Dict, View};
+use isopod_api::view::{QuantityString, StringMap, View};
 use isopod_rules::pod::long_running;
 
 use crate::spec;
@@ -30,7 +30,7 @@ pub type Amounts = BTreeMap<String, i64>;
 /// Amount of one resource in the unit of [`Amounts`]; an unreadable quantity counts as none, since the API
 /// server refuses such pods.
 #[must_use]
-pub fn amount(name: &str, q: &Amount) -> i64 {
+pub fn amount(name: &str, q: &QuantityString) -> i64 {
     parse_amount(name, q.text())
 }
 
@@ -46,7 +46,7 @@ pub(crate) fn in_units(name: &str, q: Quantity) -> i64 {
 
 /// A list of quantities as amounts.
 #[must_use]
-pub fn amounts(list: &Dict<Amount>) -> Amounts {
+pub fn amounts(list: &StringMap<QuantityString>) -> Amounts {
     list.iter().map(|(name, q)| (name.to_owned(), amount(name, q))).collect()
 }
 

@@ -8,9 +8,9 @@
 
 use isopod_api::view::core::{Container as Spec, Pod, PodStatus};
 
-use crate::memory::Op;
 use crate::observed::Container;
 use crate::plan::{Action, Planner};
+use crate::pod_state::Op;
 use crate::{restart, spec};
 
 /// The condition of pods that have such a rule.

@@ -4,7 +4,7 @@ use isopod_api::view::core::Pod;
 use isopod_rules::priority::{SYSTEM_CRITICAL, priority};
 
 use crate::admit::Refusal;
-use crate::memory::Ending;
+use crate::pod_state::Ending;
 use crate::spec;
 
 /// The status reason and message of pods that a node shutdown terminates.

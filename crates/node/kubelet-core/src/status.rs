@@ -13,10 +13,10 @@ use isopod_rules::pod::is_terminal_phase;
 use isopod_rules::qos::QosClass;
 
 use crate::conditions::{self, SandboxState};
-use crate::memory::{Ending, Memory, Op};
 use crate::observed::{Container, ContainerState};
 use crate::phase;
 use crate::plan::{Input, Plan, has_post_start, started, usable_sandbox};
+use crate::pod_state::{Ending, Op, PodState};
 use crate::spec::{self, Role};
 use crate::{recalled, resources, restart, restart_all};
 
@@ -36,7 +36,7 @@ pub struct Host<'a> {
 #[must_use]
 pub fn status(
     input: &Input<'_>,
-    memory: &Memory,
+    memory: &PodState,
     plan: &Plan,
     host: &Host<'_>,
     previous: &PodStatus,
@@ -124,9 +124,9 @@ pub fn unstarted(c: &Spec) -> ContainerStatus {
         .with(ContainerStatus::LAST_STATE, State::default())
 }
 
-fn sandbox_state(input: &Input<'_>, memory: &Memory) -> SandboxState {
+fn sandbox_state(input: &Input<'_>, memory: &PodState) -> SandboxState {
     // The sandbox is created while the volumes are set up, which upstream finishes first.
-    let has_volumes = memory.prepared || !input.observed.containers.is_empty();
+    let has_volumes = memory.is_prepared() || !input.observed.containers.is_empty();
     match input.observed.latest_sandbox().filter(|_| has_volumes) {
         None => SandboxState::Missing,
         Some(sandbox) if !sandbox.ready => SandboxState::Stopped,
@@ -178,7 +178,7 @@ fn normalize(status: &mut PodStatus, containers: usize) {
 
 struct Reporter<'a> {
     input: &'a Input<'a>,
-    memory: &'a Memory,
+    memory: &'a PodState,
     plan: &'a Plan,
     host: &'a Host<'a>,
     /// Missing containers were removed for `RestartAllContainers`.
@@ -453,7 +453,13 @@ mod tests {
         ] {
             let observed = Observed { sandboxes, containers: Vec::new() };
             let input = Input { pod: &pod, observed: &observed, now: jiff::Timestamp::UNIX_EPOCH };
-            let (memory, host) = (Memory { prepared, ..Memory::default() }, Host { ips: &[], runtime: "r" });
+            let (memory, host) = (
+                PodState {
+                    setup: if prepared { crate::pod_state::Setup::Prepared } else { Default::default() },
+                    ..PodState::default()
+                },
+                Host { ips: &[], runtime: "r" },
+            );
             for (release, want) in [(Release::V1_36, None), (Release::V1_37, message)] {
                 Selection::of(release).apply();
                 let status = status(&input, &memory, &Plan::default(), &host, &PodStatus::default());
@@ -470,7 +476,7 @@ mod tests {
         let pod: Pod = isopod_api::yaml::from_slice(b"spec: {containers: [{name: c}]}").unwrap();
         let (reason, message) = ("UnexpectedAdmissionError".to_owned(), String::new());
         let ending = Ending { reason, message, grace_seconds: Some(0), rejected: true, disruption: None };
-        let memory = Memory { ending: Some(ending), ..Memory::default() };
+        let memory = PodState { ending: Some(ending), ..PodState::default() };
         for (state, progress, want) in [
             (None, Progress::Terminating, PodPhase::Failed),
             (Some(ContainerState::Running), Progress::Terminating, PodPhase::Running),

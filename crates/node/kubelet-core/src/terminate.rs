@@ -8,8 +8,8 @@ use isopod_api::view::View;
 use isopod_api::view::core::Container;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::memory::Op;
 use crate::plan::{Action, Planner};
+use crate::pod_state::Op;
 use crate::{Progress, observed, spec};
 
 /// The minimum time between the stop signal and the kill, even if the grace period is zero.
@@ -36,7 +36,7 @@ pub(crate) fn plan(p: &mut Planner<'_, '_>) {
     if !p.stop_sandboxes() || p.memory.in_flight.keys().any(|op| matches!(op, Op::StopSandbox(_))) {
         return;
     }
-    if p.memory.released {
+    if matches!(p.memory.setup, crate::pod_state::Setup::Released { .. }) {
         p.out.progress = Progress::Released;
     } else {
         p.act_once(Op::Release, Action::Release);
@@ -66,7 +66,7 @@ fn stop_containers(p: &mut Planner<'_, '_>, grace: i64, since: Timestamp) {
             p.stop(c, grace, format!("Stopping container {}", c.name));
         }
     }
-    let is_completed = !pod.metadata().is_deleting() && p.memory.ending.is_none() && !p.memory.removed;
+    let is_completed = !pod.metadata().is_deleting() && p.memory.ending.is_none() && !p.memory.is_removed();
     let last_exit = observed.containers.iter().filter(|c| !sidecars.iter().any(|s| s.name() == c.name));
     let drained_at = last_exit.filter_map(|c| c.finished_at?.checked_add(SIDECAR_DRAIN).ok()).max();
     if let Some(at) = drained_at.filter(|at| is_completed && !others && *at > p.input.now)
@@ -108,7 +108,7 @@ fn pre_stop(p: &mut Planner<'_, '_>, sidecar: &Container, c: &observed::Containe
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Input, Memory, Observed, Plan};
+    use crate::{Input, Observed, Plan, PodState};
 
     #[test]
     fn a_node_shutdown_shortens_the_grace_period_of_a_deleted_pod() {
@@ -117,7 +117,7 @@ mod tests {
         let pod = isopod_api::yaml::from_slice(text.as_bytes()).unwrap();
         let input = Input { pod: &pod, observed: &Observed::default(), now: Timestamp::UNIX_EPOCH };
         for (grace_seconds_max, want) in [(None, 600), (Some(20), 20), (Some(900), 600)] {
-            let memory = &mut Memory { grace_seconds_max, ..Memory::default() };
+            let memory = &mut PodState { grace_seconds_max, ..PodState::default() };
             assert_eq!(grace(&Planner { input, memory, out: Plan::default() }), want);
         }
     }

@@ -111,7 +111,7 @@ pub enum ParseError {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Value {
     /// In bytes, inodes or PIDs.
-    Amount(i64),
+    QuantityString(i64),
     /// From 0 to 100.
     Percent(f32),
 }
@@ -126,7 +126,7 @@ impl Value {
     )]
     pub fn of(self, capacity: i64) -> i64 {
         match self {
-            Self::Amount(amount) => amount,
+            Self::QuantityString(amount) => amount,
             Self::Percent(percent) => (capacity as f64 * f64::from(percent / 100.0)) as i64,
         }
     }
@@ -156,7 +156,7 @@ impl Value {
         })?;
         match quantity.signum() {
             -1 => Err(ParseError::NegativeQuantity { signal: signal.to_owned(), text: text.to_owned() }),
-            _ => Ok(Self::Amount(quantity.value())),
+            _ => Ok(Self::QuantityString(quantity.value())),
         }
     }
 
@@ -164,7 +164,7 @@ impl Value {
     #[must_use]
     pub fn is_limit(self) -> bool {
         match self {
-            Self::Amount(amount) => amount > 0,
+            Self::QuantityString(amount) => amount > 0,
             Self::Percent(percent) => percent > 0.0 && percent < 100.0,
         }
     }
@@ -173,7 +173,7 @@ impl Value {
 impl fmt::Display for Value {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Amount(amount) => Quantity::from_value(*amount, Format::BinarySi).fmt(f),
+            Self::QuantityString(amount) => Quantity::from_value(*amount, Format::BinarySi).fmt(f),
             Self::Percent(percent) => write!(f, "{percent}%"),
         }
     }

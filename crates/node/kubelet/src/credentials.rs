@@ -29,7 +29,7 @@ pub use settings::CredentialProviders;
 
 /// What credential providers need to obtain service account tokens and to expire cached responses.
 pub(crate) struct Context<'a> {
-    pub(crate) client: &'a kube::Client,
+    pub(crate) client: &'a isopod_client::Client,
     pub(crate) tokens: &'a Tokens,
     pub(crate) clock: &'a dyn isopod_client::Clock,
 }

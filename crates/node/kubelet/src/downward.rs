@@ -2,7 +2,7 @@
 
 use isopod_api::quantity::Quantity;
 use isopod_api::view::core::{Node, ObjectFieldSelector, Pod, ResourceFieldSelector};
-use isopod_api::view::{Amount, Dict, Str, View};
+use isopod_api::view::{QuantityString, Str, StringMap, View};
 use isopod_kubelet_core::{resources, spec};
 
 use crate::config::Config;
@@ -82,7 +82,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 }
 
 /// `key="value"` lines, sorted, with Go's quoting.
-fn lines(map: &Dict<Str>) -> String {
+fn lines(map: &StringMap<Str>) -> String {
     let list: Vec<String> = map.iter().map(|(k, v)| format!("{k}={}", quote(v))).collect();
     list.join("\n")
 }
@@ -136,7 +136,7 @@ pub(crate) fn resource(
     if amount == 0 && kind == "limits" && !resource.starts_with("hugepages-") {
         amount = resources::amount(resource, node.status().allocatable().entry(resource));
     }
-    let divisor = selector.divisor().if_set().map_or("1", Amount::text);
+    let divisor = selector.divisor().if_set().map_or("1", QuantityString::text);
     let divisor: Quantity = divisor.parse().map_err(|_| Error::InvalidDivisor(divisor.to_owned()))?;
     let divisor = if resource == "cpu" { divisor.milli_value() } else { divisor.value() };
     let divisor = match (divisor, resource) {

@@ -7,7 +7,7 @@ use isopod_api::kind::ApiObject;
 use isopod_api::release::changes::kubelet::{NODE_EVENTS_HAVE_API_VERSION, NODE_EVENTS_HAVE_UID};
 use isopod_api::view::View;
 use isopod_api::view::core::{Node, ObjectReference, Pod};
-use isopod_client::{EventRecorder, EventType, object_reference};
+use isopod_client::{Client, EventRecorder, EventType, object_reference};
 use isopod_kubelet_core::spec;
 use tokio::sync::watch;
 
@@ -27,7 +27,7 @@ pub(crate) struct Events {
 
 impl Events {
     pub(crate) fn new(
-        client: kube::Client,
+        client: Client,
         config: &Config,
         pods: Arc<Pods>,
         node: watch::Receiver<Arc<Node>>,

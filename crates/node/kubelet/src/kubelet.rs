@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{ConfigMap, Node, Pod, Secret, Service};
-use isopod_client::{Clock, Informer};
+use isopod_client::{Client, Clock, Informer};
 use isopod_component_server::traces::Tracer;
 use isopod_cri::RuntimeService;
 use isopod_kubelet_core::cgroup::Limits;
@@ -29,7 +29,7 @@ use crate::{container_config, hooks, images, observe, probes, sandbox_config, vo
 #[derive(isopod_thread_safe::ThreadSafe)]
 pub(crate) struct Kubelet {
     pub(crate) config: Arc<Config>,
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) runtime: Arc<dyn RuntimeService>,
     /// Name and version of the runtime.

@@ -11,7 +11,7 @@ use isopod_api::kind::BuiltInKind;
 use isopod_api::view::core::{ConfigMap, Secret};
 use isopod_api::view::meta::OwnerReference;
 use isopod_api::view::{Base64, View};
-use isopod_client::Watch;
+use isopod_client::{Client, Watch};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
@@ -84,13 +84,13 @@ type Entries<K> = Arc<Mutex<HashMap<Key, Entry<K>>>>;
 
 /// A watch-based cache of the objects of one kind that pods refer to.
 pub(crate) struct Objects<K> {
-    client: kube::Client,
+    client: Client,
     entries: Entries<K>,
     on_change: OnChange,
 }
 
 impl<K: Referable> Objects<K> {
-    pub(crate) fn new(client: kube::Client, on_change: OnChange) -> Self {
+    pub(crate) fn new(client: Client, on_change: OnChange) -> Self {
         Self { client, entries: Arc::default(), on_change }
     }
 

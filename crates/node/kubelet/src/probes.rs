@@ -12,7 +12,7 @@ use isopod_cri::{Code, RuntimeService, v1};
 use isopod_kubelet_core::env::expand_probe_command;
 use isopod_kubelet_core::probe::{Kind, Machine, Outcome};
 use isopod_kubelet_core::spec::{self, Role};
-use isopod_kubelet_core::{Memory, Observed, Op, plan};
+use isopod_kubelet_core::{Observed, Op, PodState, plan};
 use isopod_rules::messages::kubelet::{PROBE_ERRORED, PROBE_FAILED, PROBE_STATUS};
 use jiff::Timestamp;
 use tokio::sync::mpsc;
@@ -65,7 +65,7 @@ impl Prober {
         cx: &Arc<Context>,
         pod: &Arc<Pod>,
         observed: &Observed,
-        memory: &Memory,
+        memory: &PodState,
         over: bool,
     ) {
         let mut wanted = Vec::new();

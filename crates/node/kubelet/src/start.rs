@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use isopod_api::release::Gate;
 use isopod_api::view::View;
 use isopod_api::view::core::{Node, Pod};
-use isopod_client::{Change, Clock, Informer, Informers, Scope};
+use isopod_client::{Change, Client, Clock, Informer, Informers, Scope};
 use isopod_component_server::plain;
 use isopod_cri::{ImageService, RuntimeService, v1};
 use isopod_plugin_api::registration;
@@ -49,7 +49,7 @@ pub type PodCidrObserver = Arc<dyn Fn(Vec<String>) + Send + Sync>;
 /// The services that a kubelet depends on.
 pub struct Dependencies {
     /// API client with the node's credentials.
-    pub client: kube::Client,
+    pub client: Client,
     /// The CRI runtime service.
     pub runtime: Arc<dyn RuntimeService>,
     /// The CRI image service.

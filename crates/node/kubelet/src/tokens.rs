@@ -7,8 +7,8 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::authentication::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use isopod_api::view::core::{Pod, PodSpec, ServiceAccount};
-use isopod_client::Api;
 use isopod_client::Clock;
+use isopod_client::{Api, Client};
 use jiff::{SignedDuration, Timestamp};
 use kube::api::PostParams;
 use parking_lot::Mutex;
@@ -48,13 +48,13 @@ impl CachedToken {
 
 /// Tokens of this node's pods.
 pub(crate) struct Tokens {
-    client: kube::Client,
+    client: Client,
     clock: Arc<dyn Clock>,
     held: Mutex<HashMap<Key, CachedToken>>,
 }
 
 impl Tokens {
-    pub(crate) fn new(client: kube::Client, clock: Arc<dyn Clock>) -> Self {
+    pub(crate) fn new(client: Client, clock: Arc<dyn Clock>) -> Self {
         Self { client, clock, held: Mutex::default() }
     }
 

@@ -64,7 +64,7 @@ enum Error {
 /// server with the current credentials, or returns `None` while there are none. `kubelet` is the local address of
 /// the kubelet. `tell` receives the API server's decision.
 pub fn keep(
-    client: impl Fn() -> Option<kube::Client> + Send + Sync + 'static,
+    client: impl Fn() -> Option<isopod_client::Client> + Send + Sync + 'static,
     kubelet: SocketAddr,
     tell: impl Fn(Reached) + Send + Sync + 'static,
     stop: CancellationToken,
@@ -118,7 +118,7 @@ pub fn keep(
 
 /// Serves one tunnel until it ends, if the API server needs one. Returns the delay before the next request.
 async fn open(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     kubelet: SocketAddr,
     tell: &(impl Fn(Reached) + Sync),
 ) -> Result<Duration, Error> {
@@ -205,7 +205,7 @@ mod tests {
         let stop = CancellationToken::new();
         let (sender, mut reports) = tokio::sync::mpsc::channel(1);
         let tell = move |reached| sender.try_send(reached).unwrap();
-        let kept = tokio::spawn(keep(move || Some(client.clone()), kubelet_at, tell, stop.clone()));
+        let kept = tokio::spawn(keep(move || Some(client.clone().into()), kubelet_at, tell, stop.clone()));
 
         let (mut node, _) = listener.accept().await.unwrap();
         let mut head = Vec::new();

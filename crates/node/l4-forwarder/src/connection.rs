@@ -13,7 +13,6 @@ use nix::libc::linger;
 use nix::sys::epoll::{Epoll, EpollEvent, EpollFlags};
 use nix::sys::socket::{setsockopt, sockopt};
 use std::net::{IpAddr, SocketAddr, TcpStream};
-use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -181,19 +180,6 @@ impl Connection {
         }
     }
 
-    /// The socket that receives data from a side.
-    pub(super) fn receiver(&self, from: Side) -> BorrowedFd<'_> {
-        match from {
-            Side::Client => self.server.stream.as_fd(),
-            Side::Server => self.client.stream.as_fd(),
-        }
-    }
-
-    /// Whether forwarding may take long.
-    pub(super) fn is_bulk(&self) -> bool {
-        self.up.is_bulk() || self.down.is_bulk()
-    }
-
     /// Forwards what it can after an event. Returns true when both directions have ended, and an error if the
     /// connection is broken.
     pub(super) fn advance(&mut self, event: u64, events: EpollFlags, pipes: &mut Pipes) -> nix::Result<bool> {
@@ -206,11 +192,11 @@ impl Connection {
         }
         out.record_events(events);
         if out.reads() {
-            out.pump(here, there, Some(event), pipes)?;
+            out.pump(here, there, pipes)?;
         }
         let writable = EpollFlags::EPOLLOUT | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR;
         if back.writes() && events.intersects(writable) {
-            back.pump(there, here, None, pipes)?;
+            back.pump(there, here, pipes)?;
         }
         if self.up.is_over() && self.down.is_over() {
             // Closing the sockets sends the remaining FINs.

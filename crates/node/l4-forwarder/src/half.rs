@@ -25,8 +25,6 @@ pub(super) struct Half {
     more: bool,
     /// A short read did not drain the socket: EOF follows, or urgent data, at which reads stop.
     goes_on: bool,
-    /// Data has been copied before.
-    lasts: bool,
     /// The last read was large enough to splice instead of copying.
     bulk: bool,
     /// The sockets are non-blocking, which splicing requires and copying does not.
@@ -60,11 +58,6 @@ impl Half {
         self.ended && !self.writes()
     }
 
-    /// Whether a bulk transfer is in progress.
-    pub(super) fn is_bulk(&self) -> bool {
-        self.bulk || self.waiting.is_some()
-    }
-
     /// Records the sender's epoll events.
     pub(super) fn record_events(&mut self, events: EpollFlags) {
         let last = EpollFlags::EPOLLRDHUP | EpollFlags::EPOLLHUP | EpollFlags::EPOLLERR;
@@ -77,19 +70,12 @@ impl Half {
         self.reads() && std::mem::take(&mut self.more)
     }
 
-    /// Forwards as much as possible. An error means that the connection is broken. If `event` is the sender's only one
-    /// in this turn, the last data read may be deferred to the end of the turn.
-    pub(super) fn pump(
-        &mut self,
-        from: &TcpStream,
-        to: &TcpStream,
-        event: Option<u64>,
-        pipes: &mut Pipes,
-    ) -> nix::Result<()> {
+    /// Forwards as much as possible. An error means that the connection is broken.
+    pub(super) fn pump(&mut self, from: &TcpStream, to: &TcpStream, pipes: &mut Pipes) -> nix::Result<()> {
         let moved = if self.message.is_some() {
             self.advance_messages(from, to)
         } else {
-            self.advance(from, to, event, pipes)
+            self.advance(from, to, pipes)
         };
         match moved {
             Err(Errno::EAGAIN | Errno::EINTR) => Ok(()),
@@ -111,19 +97,13 @@ impl Half {
         Ok(())
     }
 
-    fn advance(
-        &mut self,
-        from: &TcpStream,
-        to: &TcpStream,
-        event: Option<u64>,
-        pipes: &mut Pipes,
-    ) -> nix::Result<()> {
+    fn advance(&mut self, from: &TcpStream, to: &TcpStream, pipes: &mut Pipes) -> nix::Result<()> {
         self.empty(from, to, pipes)?;
         for _ in 0..ROUNDS_MAX {
             if self.ended || !self.more {
                 return Ok(());
             }
-            let read = if self.bulk { self.fill(from, to, pipes) } else { self.copy(from, to, event, pipes) };
+            let read = if self.bulk { self.fill(from, to, pipes) } else { self.copy(from, to, pipes) };
             match read {
                 Err(Errno::EAGAIN) => self.more = false,
                 Err(error) => return Err(error),
@@ -141,24 +121,11 @@ impl Half {
     }
 
     /// Copies a few bytes.
-    fn copy(
-        &mut self,
-        from: &TcpStream,
-        to: &TcpStream,
-        event: Option<u64>,
-        pipes: &mut Pipes,
-    ) -> nix::Result<usize> {
+    fn copy(&mut self, from: &TcpStream, to: &TcpStream, pipes: &mut Pipes) -> nix::Result<usize> {
         let read = pipes.read(from)?;
         self.ended = read == 0;
         self.more = self.goes_on || read == SMALL_BYTES;
-        // Nothing can overtake it, since this half is not touched until the next turn.
-        let last = read > 0 && !self.more;
-        // The first data is often all there is: send it at once, since the receiver then soon closes the connection.
-        let lasts = std::mem::replace(&mut self.lasts, true);
-        let posted = last && lasts && event.is_some_and(|event| pipes.post(event, read));
-        if !posted {
-            self.pass(read, 0, to, pipes)?;
-        }
+        self.pass(read, 0, to, pipes)?;
         Ok(read)
     }
 

@@ -11,7 +11,6 @@ mod forwarder;
 mod half;
 mod lane;
 mod pipes;
-mod post;
 mod sctp;
 mod slots;
 mod sockets;

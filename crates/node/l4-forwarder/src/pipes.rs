@@ -3,14 +3,13 @@
 //! Small amounts are still copied. A connection holds a pipe only while it contains data; empty pipes are pooled, so
 //! idle connections use none.
 
-use super::post::{QueuedSend, SendBatch, SmallBuffer};
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, SpliceFFlags, fcntl, splice};
 use nix::sys::socket::{MsgFlags, recv, send};
 use nix::unistd::{pipe2, write};
 use std::net::TcpStream;
 use std::ops::Range;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 /// Capacity of a pipe. The kernel allocates 40 bytes per page of capacity, not the pages.
 const PIPE_BYTES: usize = 1 << 20;
@@ -74,18 +73,12 @@ impl Pipe {
 pub(super) struct Pipes {
     idle: Vec<Pipe>,
     lent: usize,
-    small: SmallBuffer,
-    /// `None` if sends are not batched.
-    post: Option<SendBatch>,
+    small: Box<[u8; SMALL_BYTES]>,
 }
 
 impl Default for Pipes {
     fn default() -> Self {
-        let post = SendBatch::new();
-        if let Err(error) = &post {
-            tracing::debug!(%error, "io_uring is unavailable");
-        }
-        Self { idle: Vec::new(), lent: 0, small: Box::new([0; SMALL_BYTES]), post: post.ok() }
+        Self { idle: Vec::new(), lent: 0, small: Box::new([0; SMALL_BYTES]) }
     }
 }
 
@@ -134,21 +127,6 @@ impl Pipes {
             }
         }
         Ok(part.len() - rest.len())
-    }
-
-    /// Queues the last read, from `event`, to be sent at the end of the turn. Returns false if it must be sent at once.
-    pub(super) fn post(&mut self, event: u64, read: usize) -> bool {
-        let Some(post) = self.post.as_mut().filter(|post| post.has_room()) else { return false };
-        post.add(event, &mut self.small, read);
-        true
-    }
-
-    /// Sends the queued data to the receivers that still exist. Returns the sends that were incomplete.
-    pub(super) fn deliver<'a>(
-        &mut self,
-        receiver: impl Fn(u64) -> Option<BorrowedFd<'a>>,
-    ) -> Vec<QueuedSend> {
-        self.post.as_mut().map_or_else(Vec::new, |post| post.send(receiver))
     }
 
     /// Puts a part of what was read last into a pipe, if there is any.

@@ -51,11 +51,6 @@ impl<T> Slots<T> {
         Some(Key { number, generation: 0 })
     }
 
-    pub(super) fn get(&self, key: Key) -> Option<&T> {
-        let (generation, entry) = self.entries.get(key.number as usize)?;
-        entry.as_ref().filter(|_| *generation == key.generation)
-    }
-
     pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut T> {
         let (generation, entry) = self.entries.get_mut(key.number as usize)?;
         entry.as_mut().filter(|_| *generation == key.generation)

@@ -73,7 +73,6 @@ pub(super) fn run(shared: &Shared, thread: usize) {
                 connection => worker.advance(connection, event.events()),
             }
         }
-        worker.deliver();
         if count > 0 {
             lane.has(worker.connections.len());
         }
@@ -234,10 +233,6 @@ impl Worker<'_> {
 
     fn advance(&mut self, event: u64, events: EpollFlags) {
         let key = key(event);
-        if self.connections.get(key).is_some_and(Connection::is_bulk) {
-            // Flush first, so that small sends do not wait for a bulk transfer.
-            self.deliver();
-        }
         let Some(connection) = self.connections.get_mut(key) else { return };
         if connection.attempt().is_some() {
             let attempt = match connection.connected(events) {
@@ -254,26 +249,7 @@ impl Worker<'_> {
         match connection.advance(event, events, &mut self.pipes) {
             Ok(false) => self.watch(key),
             Ok(true) => self.end(key, false),
-            Err(_) => {
-                // Data that was read before the close must still be sent.
-                self.deliver();
-                self.end(key, true);
-            }
-        }
-    }
-
-    /// Sends the data queued in this turn. What a receiver does not accept stays pending.
-    fn deliver(&mut self) {
-        let connections = &self.connections;
-        let receiver = |event| Some(connections.get(key(event))?.receiver(Side::of(event)));
-        for letter in self.pipes.deliver(receiver) {
-            let key = key(letter.event);
-            let Some(connection) = self.connections.get_mut(key) else { continue };
-            let read = self.pipes.recall(letter.bytes());
-            match connection.pass(Side::of(letter.event), read, letter.taken, &mut self.pipes) {
-                Ok(()) => self.watch(key),
-                Err(_) => self.end(key, true),
-            }
+            Err(_) => self.end(key, true),
         }
     }
 

@@ -263,7 +263,7 @@ mod tests {
                 std::future::ready(http::Response::builder().status(code).body(body))
             });
             let stop = tokio_util::sync::CancellationToken::new();
-            let informers = Informers::new(kube::Client::new(server, "default"), stop.clone());
+            let informers = Informers::new(isopod_client::Client::new(server, "default"), stop.clone());
             let config = Config { node_name: "a".into(), cluster_cidrs: Vec::new(), is_opt_in };
             let (shared, name) = (Shared::default(), String::from("web"));
             let sandbox = Sandbox {

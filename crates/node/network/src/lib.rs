@@ -37,6 +37,7 @@ pub mod netns;
 mod network;
 mod optional_file;
 mod overlay;
+mod path_selection;
 mod peer;
 mod probe;
 pub mod purge;
@@ -51,7 +52,6 @@ mod sources;
 mod sysctl;
 mod udp;
 mod veths;
-mod ways;
 pub mod wireguard;
 
 pub use check::{Probe, check};

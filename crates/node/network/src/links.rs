@@ -2,9 +2,9 @@
 
 use crate::error::Error;
 use crate::names::{BRIDGE, ROUTE_PROTOCOL};
+use crate::path_selection::Link;
 use crate::requests::{Request, family};
 use crate::sysctl;
-use crate::ways::Link;
 use futures::TryStreamExt;
 use ipnet::IpNet;
 use isopod_netfilter::links::{self, tolerate};

@@ -7,8 +7,8 @@
 //! secure as the underlying network's protection against IP spoofing.
 
 use crate::error::Error;
+use crate::path_selection::PeerRoutes;
 use crate::requests::Request;
-use crate::ways::PeerRoutes;
 use crate::{links, sysctl};
 use ipnet::IpNet;
 use isopod_netfilter::netlink::Netlink;

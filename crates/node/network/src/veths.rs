@@ -3,6 +3,8 @@
 //! The kernel waits tens of milliseconds for RCU after it has removed links, however many one request removes. A batch is
 //! what has queued up during the previous one, so a lone pod waits for no other, and an idle node has no thread.
 //! A change that is queued takes place even if its caller has left, and the removal of a link follows its creation.
+//!
+//! A pod's address is released only after its link is gone, and a batch never waits for a timer.
 
 use crate::error::Error;
 use crate::names::BRIDGE;

@@ -244,7 +244,7 @@ fn run_proxy(way: &Scenario, mode: Mode) {
             ..Config::new("node-1")
         };
         let entered = runtime.enter();
-        runtime.spawn(isopod_proxy::run(config, api.client(), CancellationToken::new()));
+        runtime.spawn(isopod_proxy::run(config, api.client().into(), CancellationToken::new()));
         drop(entered);
         std::mem::forget(runtime);
     });

@@ -103,7 +103,7 @@ fn main() {
                     ..Config::new("node-1")
                 };
                 let shutdown = CancellationToken::new();
-                let proxy = isopod_proxy::run(config, api.client(), shutdown.clone());
+                let proxy = isopod_proxy::run(config, api.client().into(), shutdown.clone());
                 let (send, receive) = tokio::sync::oneshot::channel();
                 let first = round(|| drop(send.send(tokio::spawn(proxy)))).await;
                 let row = Table::Services.row(format!("{endpoints} endpoints each: full sync"));

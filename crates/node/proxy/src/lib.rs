@@ -55,7 +55,7 @@ pub enum Error {
 /// Runs until `shutdown`. The nftables rules stay in the kernel afterwards, so that a restart drops no connection.
 pub fn run(
     config: Config,
-    client: kube::Client,
+    client: isopod_client::Client,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
@@ -67,7 +67,7 @@ pub fn run(
 /// [`run`] with informers that other parts of the process use too; `client` is the proxy's own.
 pub fn run_shared(
     config: Config,
-    client: kube::Client,
+    client: isopod_client::Client,
     informers: &Informers,
     shutdown: CancellationToken,
 ) -> BoxFuture<'_, Result<(), Error>> {

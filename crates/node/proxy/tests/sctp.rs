@@ -123,7 +123,7 @@ fn check(mode: Mode) {
             ..Config::new("node-1")
         };
         let entered = runtime.enter();
-        runtime.spawn(isopod_proxy::run(config, api.client(), CancellationToken::new()));
+        runtime.spawn(isopod_proxy::run(config, api.client().into(), CancellationToken::new()));
         drop(entered);
         for to in [SERVICE, NODE_PORT] {
             let client = until(&format!("{mode} serves {to}"), || {

@@ -13,7 +13,7 @@ use isopod_cri::v1::security_profile::ProfileType;
 use isopod_cri::v1::{LinuxContainerSecurityContext, SecurityProfile};
 
 use crate::Error;
-use crate::error::Context;
+use isopod_shim::error::Context;
 
 /// The profile of containers that specify none.
 const DEFAULT: &str = "isopod-default";

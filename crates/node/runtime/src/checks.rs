@@ -9,9 +9,9 @@ use std::path::Path;
 use nix::unistd::geteuid;
 
 use crate::apparmor::AppArmor;
-use crate::cgroup::Cgroups;
 use crate::selinux;
 use crate::snapshotter::Snapshotter;
+use isopod_shim::cgroup::Cgroups;
 
 /// The outcome of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,7 +160,7 @@ fn user_namespaces(root: &Path) -> Check {
         return nested::user_namespace(namespace);
     }
     let name = "user namespaces";
-    match crate::userns::missing(existing(root)) {
+    match isopod_shim::userns::missing(existing(root)) {
         None => Check::good(name, "pods can use user namespaces (hostUsers: false)"),
         Some(reason) => Check::bad(
             name,

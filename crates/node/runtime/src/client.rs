@@ -5,6 +5,8 @@
 //!
 //! A connection is registered with the async runtime after its request is sent, and only for reading. Otherwise the shim
 //! would wake a thread of the server by accepting the connection and by reading from it.
+//!
+//! A shim that does not answer cannot keep its node from starting.
 #![allow(unsafe_code, reason = "registering a descriptor")]
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -15,17 +17,15 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect, soc
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::error::{Context, Error};
-use crate::shim::protocol::{Call, Exec, Exit, Reply, Request, Start, State, Streams, VERSION};
-use crate::shim::protocol::{SETUP, SOCKET, decode, encode, receive, send};
 use crate::shim_process::ask_to_listen;
+use isopod_shim::error::{Context, Error};
+use isopod_shim::protocol::{Call, Exec, Exit, Reply, Request, Start, State, Streams, VERSION};
+use isopod_shim::protocol::{SETUP, SOCKET, START_TIMEOUT, decode, encode, receive, send};
 
 /// The deadline of a call that starts no process. The longest is the shutdown, in which a shim waits 5 s for its children.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a shim may take to create its socket again.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(3);
-/// The deadline for starting a process, which is the kubelet's default for any call.
-pub(crate) const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A client for one shim, identified by the directory of its socket.
 #[derive(Debug, Clone)]
@@ -210,15 +210,6 @@ fn register<T: AsFd + AsRawFd>(socket: T, interest: Interest) -> std::io::Result
 
 fn unexpected(reply: &Reply) -> Error {
     Error::Shim(format!("unexpected response from the shim: {reply:?}"))
-}
-
-impl Reply {
-    fn checked(self) -> Result<Self, Error> {
-        match self {
-            Self::Failed { message } => Err(Error::Shim(message)),
-            other => Ok(other),
-        }
-    }
 }
 
 impl Replies {

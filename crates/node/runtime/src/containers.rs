@@ -16,7 +16,6 @@ use crate::apparmor::AppArmor;
 use crate::cdi;
 use crate::client::blocking;
 use crate::clock::now;
-use crate::error::{Context, Error};
 use crate::handlers::is_gvisor;
 use crate::image_mounts;
 use crate::images::{ImageConfig, ImageRecord, ImageStore, User, remove_tree, resolve_user};
@@ -26,14 +25,15 @@ use crate::record::{ContainerRecord, save, save_container};
 use crate::runtime::{Container, Inner, Sandbox, cgroup_mount_points, new_id};
 use crate::sandboxes::modes;
 use crate::selinux;
-use crate::shim::protocol::Start;
-use crate::shim::{BARE_ROOT, BareRoot, COMPILED_FILTER, STAGED, STAGING};
 use crate::snapshot::{Layers, Snapshot, make_dir_inside};
 use crate::spec::{
     CgroupMounts, Input, Namespaces, PidNamespace, Staging, build, has_default_seccomp, pid_mode, security,
 };
 use crate::stop_signal;
-use crate::userns::Mapping;
+use isopod_shim::error::{Context, Error};
+use isopod_shim::protocol::Start;
+use isopod_shim::userns::Mapping;
+use isopod_shim::{BARE_ROOT, BareRoot, COMPILED_FILTER, STAGED, STAGING};
 
 /// How long to wait for a killed process to exit; after that it is assumed to be stuck in the kernel.
 pub(crate) const KILL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -214,7 +214,7 @@ impl Inner {
         cdi_edits.apply(&mut spec);
         // An external OCI runtime runs them itself.
         if oci_runtime.is_none() && cdi_edits.has_poststop_hook() {
-            let due = bundle.join(crate::shim::POSTSTOP_DUE);
+            let due = bundle.join(isopod_shim::POSTSTOP_DUE);
             std::fs::write(&due, "").what(|| format!("create {}", due.display()))?;
         }
         if let Some(profile) = AppArmor::of_machine().profile(&security)? {

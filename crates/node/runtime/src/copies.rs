@@ -2,6 +2,7 @@
 //!
 //! All access goes through file descriptors, and symlinks are never followed.
 
+use isopod_dir_tree::open_confined;
 use std::collections::HashMap;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -11,7 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 use nix::dir::Dir;
-use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, openat2, readlinkat};
+use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, readlinkat};
 use nix::libc;
 use nix::sys::stat::{
     FchmodatFlags, FileStat, Mode, SFlag, UtimensatFlags, fchmod, fchmodat, fstat, fstatat, futimens,
@@ -21,8 +22,8 @@ use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, Whence, fchown, fchownat, linkat, lseek, symlinkat};
 
 use crate::attributes;
-use crate::error::{Context, Error};
-use crate::userns::Mapping;
+use isopod_shim::error::{Context, Error};
+use isopod_shim::userns::Mapping;
 
 /// The host's owner of a file whose ID a pod's user namespace lacks. The pod sees it as `nobody`, as it does in an
 /// idmapped mount.
@@ -127,7 +128,7 @@ pub(crate) fn open_below(root: BorrowedFd<'_>, path: &Path) -> nix::Result<Owned
     let how = OpenHow::new()
         .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
-    openat2(root, path, how)
+    open_confined(root, path, how)
 }
 
 /// Recursively copies a directory into an empty one.

@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use serde::Deserialize as _;
 use serde_json::Value;
 
-use crate::error::Error;
-use crate::shim::compile_filter;
+use isopod_shim::compile_filter;
+use isopod_shim::error::Error;
 
 /// Pods choose their capabilities, so the cache is emptied at this size. A node usually needs a few, of 20 KiB each.
 const PROGRAMS_MAX: usize = 32;

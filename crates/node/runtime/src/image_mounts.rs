@@ -5,12 +5,13 @@ use std::os::fd::AsRawFd;
 use std::path::{Path, PathBuf};
 
 use isopod_cri::v1::ContainerConfig;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use isopod_dir_tree::open_confined;
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag};
 
-use crate::error::{Context, Error};
 use crate::images::{ImageStore, NodeImages};
 use crate::selinux::Labels;
 use crate::snapshot::Layers;
+use isopod_shim::error::{Context, Error};
 
 /// The directory of the mount points, in a container's directory.
 pub(crate) const IMAGES: &str = "images";
@@ -61,7 +62,7 @@ fn sub_path(root: &Path, path: &str) -> Result<PathBuf, Error> {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let found = openat2(File::open(root).verbatim(what)?, path, how).verbatim(what)?;
+    let found = open_confined(File::open(root).verbatim(what)?, path, how).verbatim(what)?;
     std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())).verbatim(what)
 }
 

@@ -13,12 +13,12 @@ use serde::Deserialize;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Interest};
 use tokio::net::UnixStream;
 
-use crate::client::START_TIMEOUT;
-use crate::error::{Context, Error};
 use crate::processes::output_pipe;
 use crate::runtime::Config;
 use crate::sealed_binary::SealedBinary;
-use crate::shim::protocol::{Ready, SETUP, Setup, send};
+use isopod_shim::error::{Context, Error};
+use isopod_shim::protocol::START_TIMEOUT;
+use isopod_shim::protocol::{Ready, SETUP, Setup, send};
 
 /// After a launch has taken this long, the next ones get a new parent.
 const PARENT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,7 +44,7 @@ impl Parent {
         let what = || format!("start {}", config.shim_exe.display());
         let (ours, theirs) =
             socketpair(AddressFamily::Unix, SockType::SeqPacket, None, SockFlag::SOCK_CLOEXEC).what(what)?;
-        crate::shim::set_nonblocking(&ours).what(what)?;
+        isopod_shim::set_nonblocking(&ours).what(what)?;
         let binary = SealedBinary::open(&config.shim_exe)?;
         let mut command = binary.command();
         command.args(&config.shim_args).arg(config.state.join("s")).env_clear();

@@ -8,6 +8,8 @@
 //!
 //! Portable whiteouts are not the `.wh.` files of a layer archive: the data directory may itself be in a container's
 //! root filesystem, where those names are reserved. An image that imitates them only hides its own files.
+//!
+//! An image store has one format, recorded in its index, which changes only while the store has no layers.
 
 use std::ffi::OsStr;
 use std::io;

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use isopod_cri::v1::{ContainerConfig, PodSandboxConfig};
 use parking_lot::Mutex;
 
-use crate::error::Error;
+use isopod_shim::error::Error;
 
 /// The IDs of the sandboxes or containers that are being created, by name.
 #[derive(Default)]

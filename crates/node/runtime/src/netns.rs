@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns};
 
-use crate::error::{Context, Error};
 use crate::snapshot::unmount;
+use isopod_shim::error::{Context, Error};
 
 /// The host's directory of named network namespaces.
 const HOST_DIR: &str = "/var/run/netns";

@@ -13,10 +13,10 @@ use tokio::io::AsyncReadExt;
 use tokio::net::unix::pipe::Receiver;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::{Context, Error};
 use crate::held_pipes::HeldPipes;
 use crate::runtime::{Container, Inner};
-use crate::shim::protocol::Exec;
+use isopod_shim::error::{Context, Error};
+use isopod_shim::protocol::Exec;
 
 /// Limit on each output stream of a command; the rest is read and discarded. One gRPC message holds both streams.
 const OUTPUT_BYTES_MAX: usize = 8 * 1024 * 1024;

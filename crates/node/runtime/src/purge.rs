@@ -2,15 +2,15 @@
 
 use std::path::Path;
 
-use crate::cgroup::Cgroups;
 use crate::containers::unmount_all;
-use crate::error::Error;
 use crate::images::remove_tree;
 use crate::netns;
 use crate::record::{ContainerRecord, FILES, SandboxRecord, bundles, directories, load};
-use crate::shim::protocol::USERNS;
 use crate::shim_process::{kill_shims, shim_pids};
 use crate::snapshot::unmount;
+use isopod_shim::cgroup::Cgroups;
+use isopod_shim::error::Error;
+use isopod_shim::protocol::USERNS;
 
 /// Kills all containers and shims of the runtime with these directories, unmounts its mounts, and removes its cgroups,
 /// state and data. No server may be using the directories.
@@ -58,7 +58,7 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
         }
     }
     for bundle in directories(&bundles(state)).unwrap_or_default() {
-        crate::shim::run_poststop(&bundle.file_name().unwrap_or_default().to_string_lossy(), &bundle);
+        isopod_shim::run_poststop(&bundle.file_name().unwrap_or_default().to_string_lossy(), &bundle);
     }
     unmount(&bundles(state))?;
     for dir in directories(&root.join("containers")).unwrap_or_default() {
@@ -71,7 +71,7 @@ pub fn stop_all(root: &Path, state: &Path) -> Result<(), Error> {
     }
     remove_tree(state)?;
     // Shared with other runtimes on this host, so the last one removes them.
-    for group in ["/isopod", crate::shim::protocol::CGROUP] {
+    for group in ["/isopod", isopod_shim::protocol::CGROUP] {
         cgroups.remove_if_unused(group);
     }
     failed

@@ -19,8 +19,8 @@ use prost::Message;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Context, Error};
-use crate::shim::protocol::Exit;
+use isopod_shim::error::{Context, Error};
+use isopod_shim::protocol::Exit;
 
 /// Format of the records.
 const VERSION: u32 = 1;

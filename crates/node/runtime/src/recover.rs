@@ -15,16 +15,16 @@ use tokio::sync::watch;
 use crate::client::ShimClient;
 use crate::clock::now;
 use crate::containers::unmount_all;
-use crate::error::Error;
 use crate::images::remove_tree;
 use crate::record::{
     ContainerRecord, SandboxRecord, bundles, directories, load, load_container, move_secrets,
 };
 use crate::runtime::{Container, Inner, Sandbox};
-use crate::shim::protocol::Reply;
-use crate::shim::protocol::USERNS;
 use crate::shim_process::stop_shim;
 use crate::snapshot::unmount;
+use isopod_shim::error::Error;
+use isopod_shim::protocol::Reply;
+use isopod_shim::protocol::USERNS;
 
 /// How long recovery waits for shims that are starting. A start takes milliseconds, so one that is slower is stuck.
 const STARTING_SHIM_TIMEOUT: Duration = Duration::from_secs(10);

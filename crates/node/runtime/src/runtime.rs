@@ -13,10 +13,8 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{broadcast, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::cgroup::Cgroups;
 use crate::client::ShimClient;
 use crate::clock::now;
-use crate::error::{Context, Error};
 use crate::filter_cache::FilterCache;
 use crate::handlers::Handlers;
 use crate::images::{ImageStore, NodeImages, Registries, SharedStores};
@@ -30,6 +28,8 @@ use crate::spec::Node;
 use crate::starting::StartingSandboxes;
 use crate::streams::Processes;
 use crate::usage::CpuSample;
+use isopod_shim::cgroup::Cgroups;
+use isopod_shim::error::{Context, Error};
 
 /// How many events a subscriber may lag. One that lags further must relist, as it does at startup.
 const EVENTS_MAX: usize = 4096;

@@ -10,19 +10,19 @@ use parking_lot::Mutex;
 
 use crate::client::{ShimClient, blocking};
 use crate::clock::now;
-use crate::error::{Context, Error};
 use crate::images::Usage;
 use crate::index::Key;
 use crate::names;
 use crate::record::{SandboxRecord, save, save_config};
 use crate::runtime::{Inner, Sandbox, new_id};
 use crate::selinux::{self, Labels, mount_option};
-use crate::shim::protocol::Setup;
-use crate::shim::protocol::USERNS;
 use crate::shim_process::stop_shim;
 use crate::snapshot::unmount;
 use crate::sysctls::{self, Sysctls};
-use crate::userns::{Mapping, Users};
+use isopod_shim::error::{Context, Error};
+use isopod_shim::protocol::Setup;
+use isopod_shim::protocol::USERNS;
+use isopod_shim::userns::{Mapping, Users};
 
 /// Shared memory of a pod, as Docker and containerd size it.
 const SHM_OPTIONS: &str = "mode=1777,size=65536k";
@@ -76,7 +76,7 @@ impl Inner {
             shared_pid_namespace: modes.pid == NamespaceMode::Pod as i32,
             sysctls: sysctls.at_start,
             users,
-            open_files: crate::open_files::inherited(),
+            open_files: isopod_shim::open_files::inherited(),
         };
         let record = SandboxRecord {
             id: id.clone(),
@@ -138,7 +138,7 @@ impl Inner {
     pub(crate) async fn no_user_namespaces(self: &Arc<Self>) -> Option<String> {
         let find_out = || async {
             let root = self.config.root.clone();
-            let missing = blocking(move || Ok(crate::userns::missing(&root))).await;
+            let missing = blocking(move || Ok(isopod_shim::userns::missing(&root))).await;
             missing.unwrap_or_else(|e| Some(e.to_string()))
         };
         self.no_user_namespaces.get_or_init(find_out).await.clone()

@@ -7,6 +7,7 @@
 //!
 //! A copy in a sealed memfd would cost the binary's size in memory. Under a read-only overlay, as runc has it, the file
 //! itself would not count as being executed, so overwriting it in place would crash the shims.
+#![allow(clippy::disallowed_types, reason = "the deadline is that of the program's caller")]
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -17,8 +18,8 @@ use nix::mount::MsFlags;
 use nix::sys::stat::Mode;
 use tokio::process::Command;
 
-use crate::error::{Context, Error};
-use crate::trees::{self, Depth};
+use isopod_shim::error::{Context, Error};
+use isopod_shim::trees::{self, Depth};
 
 /// A detached, read-only mount of a program.
 pub(crate) struct SealedBinary {

@@ -17,13 +17,11 @@ use isopod_dir_tree::Walk;
 use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat, openat2};
 use nix::libc;
 use nix::sys::stat::{Mode, fstat};
-use pathrs::flags::OpenFlags;
-use pathrs::procfs::{ProcfsBase, ProcfsHandle};
 use serde_json::{Value, json};
 
 use crate::Error;
 use crate::attributes;
-use crate::error::Context;
+use isopod_shim::error::Context;
 
 const ATTRIBUTE: &str = "security.selinux";
 /// The number of MCS categories in the usual policies.
@@ -200,19 +198,6 @@ pub(crate) fn level(number: u32) -> String {
 /// The `mount(2)` option that gives all files of a filesystem the container's label.
 pub(crate) fn mount_option(labels: Option<&Labels>) -> String {
     labels.map(|labels| format!(",context=\"{}\"", labels.files)).unwrap_or_default()
-}
-
-/// Sets the label for this process's next `execve`.
-pub(crate) fn label_next_program(label: &str) -> Result<(), Error> {
-    write_own_attribute("attr/exec", label).what(|| format!("set the SELinux label {label}"))
-}
-
-/// Writes a file of a security module below `/proc/self`. The container may have mounted anything over `/proc`, so only
-/// a verified procfs is written to.
-pub(crate) fn write_own_attribute(path: &str, value: &str) -> std::io::Result<()> {
-    let flags = OpenFlags::O_WRONLY | OpenFlags::O_CLOEXEC;
-    let file = ProcfsHandle::new().and_then(|proc| proc.open(ProcfsBase::ProcSelf, path, flags));
-    file.map_err(std::io::Error::other)?.write_all(value.as_bytes())
 }
 
 /// Relabels a volume recursively. The root comes last, so its label shows that the work is complete. Symlinks are not

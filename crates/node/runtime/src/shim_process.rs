@@ -14,9 +14,9 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 
 use crate::client::ShimClient;
-use crate::error::Error;
 use crate::record::{SandboxRecord, directories, load};
-use crate::shim::protocol::PID_FILE;
+use isopod_shim::error::Error;
+use isopod_shim::protocol::PID_FILE;
 
 /// How long killed shims may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -52,7 +52,7 @@ fn shim_pid(root: &Path, dir: &Path) -> Option<i32> {
 pub(crate) fn ask_to_listen(dir: &Path) -> bool {
     let pid = pid_in_file(dir).filter(|pid| *pid > 1 && works_in(*pid, dir));
     pid.is_some_and(|pid| {
-        nix::sys::signal::kill(Pid::from_raw(pid), crate::shim::protocol::LISTEN_SIGNAL).is_ok()
+        nix::sys::signal::kill(Pid::from_raw(pid), isopod_shim::protocol::LISTEN_SIGNAL).is_ok()
     })
 }
 
@@ -86,7 +86,7 @@ pub(crate) fn kill_shims(root: &Path, state: &Path) {
     }
     let deadline = Instant::now() + EXIT_TIMEOUT;
     while !shims.is_empty() && Instant::now() < deadline {
-        crate::cgroup::pause(Duration::from_millis(2));
+        isopod_shim::cgroup::pause(Duration::from_millis(2));
         shims.retain(|pid| !has_exited(*pid));
     }
 }

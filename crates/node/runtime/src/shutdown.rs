@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use isopod_cri::v1::{ContainerConfig, PodSandboxConfig};
 
-use crate::cgroup::Cgroups;
 use crate::client::ShimClient;
-use crate::error::Error;
 use crate::record::{ContainerRecord, SandboxRecord, directories, load, save};
-use crate::shim::protocol::State;
+use isopod_shim::cgroup::Cgroups;
+use isopod_shim::error::Error;
+use isopod_shim::protocol::State;
 
 /// How long a shim may take to report its containers. One that hangs must not keep anything running.
 const SHIM_TIMEOUT: Duration = Duration::from_secs(5);

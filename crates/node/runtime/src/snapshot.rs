@@ -5,24 +5,25 @@
 
 mod native;
 
+use isopod_dir_tree::open_confined;
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
-use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag};
 use nix::libc;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, unshare};
 use nix::sys::stat::Mode;
 use nix::unistd::{Gid, Uid, fchdir, fchownat};
 
-use crate::error::{Context, Error};
 use crate::images::{ImageRecord, ImageStore, Usage};
 use crate::layer_format::LayerFormat;
 use crate::selinux::{Labels, mount_option, relabel};
 use crate::snapshotter::{Snapshotter, VOLATILE, mount_writable};
-use crate::trees::{self, Depth};
-use crate::userns::{Mapping, Users};
+use isopod_shim::error::{Context, Error};
+use isopod_shim::trees::{self, Depth};
+use isopod_shim::userns::{Mapping, Users};
 pub(crate) use native::CopyTime;
 
 /// The kernel takes mount options in one page.
@@ -313,7 +314,7 @@ pub(crate) fn open_inside(root: BorrowedFd<'_>, path: &Path) -> nix::Result<Owne
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    openat2(root, path, how)
+    open_confined(root, path, how)
 }
 
 #[cfg(test)]

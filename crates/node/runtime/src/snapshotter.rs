@@ -11,8 +11,8 @@ use std::path::Path;
 
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
-use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
+use isopod_shim::error::{Context, Error};
 
 /// What [`mount_writable`] adds to the options.
 pub(crate) const VOLATILE: &str = "volatile,";

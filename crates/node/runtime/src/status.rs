@@ -9,7 +9,7 @@ use crate::clock::now;
 use crate::containers::unmount_all;
 use crate::record::{ContainerRecord, sync};
 use crate::runtime::{Container, Inner, Sandbox};
-use crate::shim::protocol::{Exit, Reply};
+use isopod_shim::protocol::{Exit, Reply};
 
 impl Sandbox {
     pub(crate) fn status(&self) -> PodSandboxStatus {
@@ -173,7 +173,7 @@ impl Inner {
         let ended = container.clone();
         let clean_up = move || {
             let removed = cgroups.remove(&group).and_then(|()| unmount_all(&dir));
-            crate::shim::run_poststop(&ended.id, &ended.bundle);
+            isopod_shim::run_poststop(&ended.id, &ended.bundle);
             removed
         };
         isopod_files::blocking::spawn(async move {

@@ -26,10 +26,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::busy_pipe::BusyPipe;
 use crate::client::Replies;
-use crate::error::{Context, Error};
 use crate::processes::output_pipe;
 use crate::runtime::Inner;
-use crate::shim::protocol::{Exec, Streams as Wanted};
+use isopod_shim::error::{Context, Error};
+use isopod_shim::protocol::{Exec, Streams as Wanted};
 
 /// How long a client that detaches by ending its input still gets output.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
@@ -80,7 +80,7 @@ struct Terminal(AsyncFd<OwnedFd>);
 
 impl Terminal {
     fn new(fd: OwnedFd) -> Result<Self, Error> {
-        crate::shim::set_nonblocking(&fd).what(|| "set up the terminal".to_owned())?;
+        isopod_shim::set_nonblocking(&fd).what(|| "set up the terminal".to_owned())?;
         // SAFETY: the descriptor is owned, so it stays open and the same for as long as it is registered.
         let registered = unsafe { AsyncFd::register(fd) };
         registered.map(Self).map_err(std::io::Error::from).what(|| "set up the terminal".to_owned())

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 /// The highest group that `ping_group_range` accepts.
 const PING_GROUP_MAX: u32 = 2_147_483_647;

@@ -6,7 +6,7 @@
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
-use crate::error::Error;
+use isopod_shim::error::Error;
 
 /// Runs `create` to its end on a task of its own, and returns the new ID. If the caller has left by then, the ID is
 /// passed to `remove`.

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use isopod_cri::v1::*;
 use parking_lot::Mutex;
 
-use crate::cgroup::Stats;
 use crate::client::blocking;
 use crate::clock::now;
-use crate::error::Error;
 use crate::images::Usage;
 use crate::runtime::{Container, Inner, Sandbox};
 use crate::snapshot::Snapshot;
+use isopod_shim::cgroup::Stats;
+use isopod_shim::error::Error;
 
 /// A rate over a shorter interval is noise, so the previous one is reported again.
 const RATE_NANOS_MIN: i64 = 500_000_000;

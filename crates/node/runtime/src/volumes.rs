@@ -11,9 +11,9 @@ use nix::fcntl::{OFlag, openat};
 use nix::sys::stat::Mode;
 
 use crate::copies::copy_tree;
-use crate::error::{Context, Error};
 use crate::snapshot::open_inside;
-use crate::userns::Users;
+use isopod_shim::error::{Context, Error};
+use isopod_shim::userns::Users;
 
 /// The directory of image-declared volumes, in a container's directory.
 const VOLUMES: &str = "volumes";

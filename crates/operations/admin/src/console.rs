@@ -2,6 +2,7 @@
 //!
 //! The URL carries a token in its fragment, which browsers do not send. A user with a client certificate is issued a
 //! short-lived token. Other local users could read it on the browser's command line, so `--open` passes a file.
+#![allow(clippy::disallowed_types, reason = "runs programs for a command, not for a component")]
 
 use futures::future::LocalBoxFuture;
 use std::path::{Path, PathBuf};
@@ -30,7 +31,7 @@ pub struct ConsoleArgs {
 }
 
 /// Exchanges the client certificate for a token.
-async fn exchange(client: &kube::Client, seconds: u64) -> Result<String> {
+async fn exchange(client: &isopod_client::Client, seconds: u64) -> Result<String> {
     let request = http::Request::post(format!("/console/token?seconds={seconds}")).body(Vec::new())?;
     let answer: isopod_api::Value = client.request(request).await.context("failed to log in")?;
     Ok(answer["token"].as_str().context("the server returned no token")?.to_owned())
@@ -46,6 +47,7 @@ fn page(url: &str) -> String {
 }
 
 /// The path of the redirect page, in a directory private to the user.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 fn place() -> Result<PathBuf> {
     let directory = match std::env::var_os("XDG_RUNTIME_DIR") {
         Some(directory) => PathBuf::from(directory),

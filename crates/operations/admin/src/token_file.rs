@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use isopod_backoff::Backoff;
-use isopod_client::{Clock, SystemClock};
+use isopod_client::{Client, Clock, SystemClock};
 use isopod_membership::tokens;
 use nix::unistd::{AccessFlags, access};
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ const TTL: Duration = Duration::from_secs(60 * 60);
 
 /// Writes a new agent token to `file` in the background. A full store or a webhook may refuse it, which is no reason to
 /// stop the server.
-pub fn write_token(file: PathBuf, client: kube::Client, data_dir: PathBuf, shutdown: &CancellationToken) {
+pub fn write_token(file: PathBuf, client: Client, data_dir: PathBuf, shutdown: &CancellationToken) {
     isopod_files::blocking::spawn(shutdown.clone().run_until_cancelled_owned(async move {
         let mut backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));
         while let Err(error) = write(&file, &client, &data_dir).await {
@@ -25,7 +25,7 @@ pub fn write_token(file: PathBuf, client: kube::Client, data_dir: PathBuf, shutd
     }));
 }
 
-async fn write(file: &Path, client: &kube::Client, data_dir: &Path) -> Result<()> {
+async fn write(file: &Path, client: &Client, data_dir: &Path) -> Result<()> {
     // Checked first, so that a wrong path leaves no unused token behind at each attempt.
     let directory = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     access(directory, AccessFlags::W_OK)

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
 use futures::future::LocalBoxFuture;
 use isopod_installation::access::{Access, AccessFlags};
-use isopod_membership::people::{self, Cluster, Login, RoleGrant};
+use isopod_membership::user_access::{self, Cluster, Login, RoleGrant};
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -83,7 +83,7 @@ fn is_loopback(server: &str) -> bool {
 async fn cluster(access: &Access, flags: &KubeconfigFlags) -> Result<Cluster> {
     let server = match &flags.server {
         Some(server) => server.clone(),
-        None if is_loopback(&access.server) => people::address(&access.client).await?,
+        None if is_loopback(&access.server) => user_access::address(&access.client).await?,
         None => access.server.clone(),
     };
     let (ca_certs, tls_server_name) = (access.ca_certificates.clone(), access.tls_server_name.clone());
@@ -91,7 +91,7 @@ async fn cluster(access: &Access, flags: &KubeconfigFlags) -> Result<Cluster> {
 }
 
 fn print(name: &str, login: &Login, cluster: &Cluster) {
-    print!("{}", people::kubeconfig(name, login, cluster));
+    print!("{}", user_access::kubeconfig(name, login, cluster));
     eprintln!("the kubeconfig of {name} expires at {}", login.end);
 }
 
@@ -114,22 +114,22 @@ pub fn run(args: UserArgs) -> LocalBoxFuture<'static, Result<()>> {
                     bail!("--namespace: a name is empty; use --all-namespaces for all namespaces");
                 }
                 let (life, cluster) = (life(&kubeconfig.life)?, cluster(&access, &kubeconfig).await?);
-                let login = people::add(&access.client, &name, &role, &namespace, life).await?;
+                let login = user_access::add(&access.client, &name, &role, &namespace, life).await?;
                 print(&name, &login, &cluster);
             }
             UserCommand::Renew { name, kubeconfig } => {
                 let (life, cluster) = (life(&kubeconfig.life)?, cluster(&access, &kubeconfig).await?);
-                let login = people::renew(&access.client, &name, life).await?;
+                let login = user_access::renew(&access.client, &name, life).await?;
                 print(&name, &login, &cluster);
             }
             UserCommand::List => {
                 println!("{:<20} {:<20} ROLES", "NAME", "EXPIRES");
-                for person in people::list(&access.client).await? {
+                for person in user_access::list(&access.client).await? {
                     let end = person.end.as_deref().unwrap_or("-");
                     println!("{:<20} {end:<20} {}", person.name, describe_roles(&person.rights));
                 }
             }
-            UserCommand::Remove { name } => people::remove(&access.client, &name).await?,
+            UserCommand::Remove { name } => user_access::remove(&access.client, &name).await?,
         }
         Ok(())
     })

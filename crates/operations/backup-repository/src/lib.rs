@@ -10,6 +10,9 @@
 //!
 //! Files come and go as the streams of `isopod_dir_tree::transfer`, so only the machine that opens the repository has its
 //! passphrase. All functions block.
+//!
+//! A prune deletes nothing unless it has read every listed snapshot and index file. A backup relies only on packs that
+//! are listed both before and after it. A damaged file is moved aside, never deleted.
 
 #![warn(missing_docs)]
 

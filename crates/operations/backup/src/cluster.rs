@@ -37,7 +37,7 @@ const QUIET_TIME: Duration = Duration::from_secs(3);
 const LIVENESS_PERIOD: Duration = Duration::from_secs(15);
 
 pub(crate) struct Cluster {
-    pub(crate) api: kube::Client,
+    pub(crate) api: isopod_client::Client,
 }
 
 pub(crate) struct Volume {

@@ -56,7 +56,7 @@ pub(crate) fn collection(api_version: &str, namespace: Option<&str>, resource: &
 
 /// Sends a request with a body of this media type, unless that is null.
 pub(crate) fn request(
-    api: &kube::Client,
+    api: &isopod_client::Client,
     method: &str,
     path: &str,
     body: &Value,
@@ -68,7 +68,7 @@ pub(crate) fn request(
 }
 
 /// The object at a path, unless there is none.
-pub(crate) fn get(api: &kube::Client, path: &str) -> Result<Option<Value>> {
+pub(crate) fn get(api: &isopod_client::Client, path: &str) -> Result<Option<Value>> {
     match request(api, "GET", path, &Value::Null) {
         Err(error) if has_code(&error, 404) => Ok(None),
         found => Ok(Some(found.with_context(|| format!("failed to get {path}"))?)),
@@ -77,7 +77,11 @@ pub(crate) fn get(api: &kube::Client, path: &str) -> Result<Option<Value>> {
 
 /// Returns the custom resources that could not be listed, as when a conversion webhook is down. They do not fail a backup
 /// of the whole cluster, whose snapshot has them.
-pub(crate) fn write(api: &kube::Client, namespace: Option<&str>, path: &Path) -> Result<Vec<String>> {
+pub(crate) fn write(
+    api: &isopod_client::Client,
+    namespace: Option<&str>,
+    path: &Path,
+) -> Result<Vec<String>> {
     let mut unlisted = Vec::new();
     let mut file = BufWriter::new(File::create(path)?);
     let mut add = |resource: &str, object: Value| -> Result<()> {
@@ -107,19 +111,19 @@ pub(crate) fn write(api: &kube::Client, namespace: Option<&str>, path: &Path) ->
 }
 
 /// Whether another server has this API, and its objects.
-pub(crate) fn is_aggregated(api: &kube::Client, api_version: &str) -> Result<bool> {
+pub(crate) fn is_aggregated(api: &isopod_client::Client, api_version: &str) -> Result<bool> {
     let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
     let service = get(api, &format!("/apis/apiregistration.k8s.io/v1/apiservices/{version}.{group}"))?;
     Ok(service.is_some_and(|service| APIService::of(&service).spec().service().is_set()))
 }
 
 /// The namespaced resources that can be restored.
-fn resources(api: &kube::Client) -> Result<Vec<(String, APIResource)>> {
+fn resources(api: &isopod_client::Client) -> Result<Vec<(String, APIResource)>> {
     Ok(stored_resources(api)?.into_iter().filter(|(_, resource)| resource.namespaced()).collect())
 }
 
 /// The resources that can be created and listed, except events, each in its preferred version.
-pub(crate) fn stored_resources(api: &kube::Client) -> Result<Vec<(String, APIResource)>> {
+pub(crate) fn stored_resources(api: &isopod_client::Client) -> Result<Vec<(String, APIResource)>> {
     let mut versions = vec!["v1".to_owned()];
     let groups = request(api, "GET", "/apis", &Value::Null).context("failed to list the API groups")?;
     for group in APIGroupList::of(&groups).groups() {
@@ -151,7 +155,7 @@ pub(crate) fn stored_resources(api: &kube::Client) -> Result<Vec<(String, APIRes
 }
 
 /// The API groups and kinds of those resources.
-pub(crate) fn namespaced_kinds(api: &kube::Client) -> Result<HashSet<(String, String)>> {
+pub(crate) fn namespaced_kinds(api: &isopod_client::Client) -> Result<HashSet<(String, String)>> {
     let kind = |(version, resource): (String, APIResource)| {
         (version.rsplit_once('/').unwrap_or_default().0.to_owned(), resource.kind().to_owned())
     };
@@ -160,7 +164,7 @@ pub(crate) fn namespaced_kinds(api: &kube::Client) -> Result<HashSet<(String, St
 
 /// `path` ends in `?` or `&`.
 pub(crate) fn list(
-    api: &kube::Client,
+    api: &isopod_client::Client,
     path: &str,
     (api_version, kind): (&str, &str),
     each: &mut dyn FnMut(Value) -> Result<()>,
@@ -175,7 +179,7 @@ pub(crate) fn list(
                 .set(PartialObjectMetadata::KIND, kind);
             each(object)?;
         }
-        token = isopod_api::names::url_encode(page.metadata().cast::<ListMeta>().continue_());
+        token = isopod_api::names::url_encode(page["metadata"].view::<ListMeta>().continue_());
         if token.is_empty() {
             return Ok(());
         }

@@ -11,7 +11,7 @@ use isopod_api::view::apps::StatefulSet;
 use isopod_api::view::batch::{Job, JobSpec};
 use isopod_api::view::core::{Pod, PodPhase, PodSpec, PodTemplateSpec, Secret, ServicePort, ServiceSpec};
 use isopod_api::view::meta::ObjectMeta;
-use isopod_api::view::{Dict, Field, Str, View};
+use isopod_api::view::{Field, Str, StringMap, View};
 use isopod_rules::volumes::SELECTED_NODE;
 
 use crate::objects::{Line, header};
@@ -21,7 +21,7 @@ use crate::workloads::is_finished_job;
 const JOB_LABELS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 
 /// Removes labels or annotations.
-pub(crate) fn remove_keys(metadata: &mut ObjectMeta, map: Field<ObjectMeta, Dict<Str>>, keys: &[&str]) {
+pub(crate) fn remove_keys(metadata: &mut ObjectMeta, map: Field<ObjectMeta, StringMap<Str>>, keys: &[&str]) {
     if let Some(map) = metadata.field_mut(map) {
         map.retain(|key, _| !keys.contains(&key));
     }

@@ -1,5 +1,6 @@
 //! The certificate, key and CA files that flags name. Each is [reloaded](isopod_pki::reload) when it changes, as after
 //! a renewal by kubeadm or cert-manager.
+#![allow(clippy::disallowed_types, reason = "only its tests connect")]
 
 use anyhow::{Context, Result};
 use isopod_pki::reload::{Files, Reloading};

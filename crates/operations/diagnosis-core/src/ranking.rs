@@ -30,7 +30,8 @@ fn of_workload(subject: &Subject, failing: &[String], facts: &Facts) -> Impact {
     } else if Resource::PODS.has(subject) {
         // Operators and people run servers in pods of their own.
         let is_server = object().is_some_and(|pod| {
-            pod["spec"]["restartPolicy"] == "Always" && pod["status"]["phase"] != "Failed"
+            let pod: &Pod = pod.view();
+            pod.spec().restart_policy().text() == "Always" && pod.status().phase().text() != "Failed"
         });
         return if is_server { Impact::Degraded } else { Impact::Minor };
     } else {

@@ -2,14 +2,14 @@
 
 use isopod_api::Value;
 use isopod_api::keys::SILENCE;
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::{AnyObject, View};
 
 use crate::{Cause, Facts, Resource, Step, Subject, Verdict, workloads};
 
 fn find<'f>(subject: &Subject, facts: &'f Facts) -> Option<&'f Value> {
     match [Resource::SERVICES, Resource::INGRESSES].iter().find(|resource| resource.has(subject)) {
         Some(resource) => {
-            facts.get::<CustomObject>(resource, &subject.namespace, &subject.name).ok()?.map(View::json)
+            facts.get::<AnyObject>(resource, &subject.namespace, &subject.name).ok()?.map(View::json)
         }
         None => workloads::find(subject, facts).ok()?,
     }

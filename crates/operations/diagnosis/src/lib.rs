@@ -2,6 +2,8 @@
 //!
 //! [`diagnose`] runs the rules of `isopod-diagnosis-core` until they need nothing more. It sends only GET requests and
 //! access reviews, and none through a proxy subresource, so it changes nothing and wakes no workload.
+//!
+//! A diagnosis reads with its caller's identity, stores nothing, and opens no connection to a pod.
 
 #![warn(missing_docs)]
 

@@ -32,7 +32,7 @@ pub struct AccessFlags {
 /// A connection to the API server.
 pub struct Access {
     /// Has the identity of the kubeconfig's user.
-    pub client: kube::Client,
+    pub client: isopod_client::Client,
     /// The server's URL, without a trailing slash.
     pub server: String,
     /// The namespace of the context, or `default`.
@@ -46,6 +46,7 @@ pub struct Access {
 }
 
 impl AccessFlags {
+    #[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
     fn files(&self) -> Result<Vec<PathBuf>> {
         if let Some(path) = &self.kubeconfig {
             return Ok(vec![path.clone()]);
@@ -139,11 +140,13 @@ fn check_context(kubeconfig: &Kubeconfig, flag: Option<&str>) -> Result<()> {
 }
 
 /// The files in which the user's kubectl may look for contexts.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub fn user_files(admin: &Path) -> Files {
     Files::new(&std::env::var_os("KUBECONFIG").unwrap_or_default(), std::env::home_dir(), admin)
 }
 
 /// The kubeconfig of the user who has become root with sudo or doas. A rootless cluster is another user's own.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub fn invoker_files(data_dir: &Path) -> Option<Files> {
     if !nix::unistd::geteuid().is_root() || data_dir.join(crate::data_dir::ROOTLESS).exists() {
         return None;

@@ -3,7 +3,7 @@
 use crate::process::Process;
 use anyhow::{Context, Result, bail};
 use isopod_api::view::core::Node;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use kube::api::ListParams;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub async fn wait_for_rsa_key(data_dir: &Path) {
 }
 
 /// A client with the administrator's rights on the cluster of a data directory.
-pub async fn admin_client(data_dir: &Path) -> Result<kube::Client> {
+pub async fn admin_client(data_dir: &Path) -> Result<Client> {
     Process::running_server(data_dir)?;
     let path = kubeconfig(data_dir);
     if !path.exists() {
@@ -52,7 +52,7 @@ pub async fn admin_client(data_dir: &Path) -> Result<kube::Client> {
 }
 
 /// The Nodes that are not simulated.
-pub async fn real_nodes(client: &kube::Client) -> Result<Vec<Node>> {
+pub async fn real_nodes(client: &Client) -> Result<Vec<Node>> {
     let nodes = Api::<Node>::all(client.clone()).list(&ListParams::default()).await;
     let mut nodes = nodes.context("failed to list the Nodes")?.items;
     nodes.retain(|node| !isopod_rules::node::is_fake(node));
@@ -60,7 +60,7 @@ pub async fn real_nodes(client: &kube::Client) -> Result<Vec<Node>> {
 }
 
 /// The text of a path such as `/readyz?verbose`, whatever its status code.
-pub async fn text_of(client: &kube::Client, path: &str) -> Result<String> {
+pub async fn text_of(client: &Client, path: &str) -> Result<String> {
     let request = http::Request::get(path).body(Vec::new())?;
     match client.request_text(request).await {
         Ok(text) => Ok(text),

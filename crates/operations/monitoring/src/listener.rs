@@ -2,8 +2,8 @@
 
 use crate::objects::Component;
 use anyhow::Result;
-use isopod_client::SystemClock;
-use isopod_component_server::{Delegated, Endpoint, ExtraPage, Memory};
+use isopod_client::{Client, SystemClock};
+use isopod_component_server::{CacheDurations, Delegated, Endpoint, ExtraPage};
 use isopod_pki::tls::{ClientTrust, Clients, server_config_with};
 use rustls::ServerConfig;
 use std::net::{IpAddr, SocketAddr};
@@ -33,13 +33,13 @@ impl Credentials {
     pub(super) fn endpoint(
         &self,
         component: Component,
-        client: kube::Client,
+        client: Client,
         page: Option<ExtraPage>,
     ) -> Arc<Endpoint> {
         Arc::new(Endpoint {
             target: component.target,
             tls: component.has_tls().then(|| self.tls.clone()),
-            delegated: Delegated::new(client, Some(self.clients.clone()), Memory::default()),
+            delegated: Delegated::new(client, Some(self.clients.clone()), CacheDurations::default()),
             clock: Arc::new(SystemClock),
             page,
         })

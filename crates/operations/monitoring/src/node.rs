@@ -9,7 +9,7 @@ use isopod_api::json;
 use isopod_api::keys::METRICS_TARGETS;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Node, Service};
-use isopod_client::{Api, Informers, Scope};
+use isopod_client::{Api, Client, Informers, Scope};
 use kube::api::{Patch, PatchParams};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub struct Config<'a> {
 /// already watch all that is needed.
 pub fn start(
     config: &Config<'_>,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     shutdown: &CancellationToken,
 ) -> Result<()> {

@@ -8,7 +8,7 @@ use isopod_api::view::View;
 use isopod_api::view::core::{Node, Service};
 use isopod_api::view::discovery::EndpointSlice;
 use isopod_api::view::meta::{ObjectMeta, PartialObjectMetadata};
-use isopod_client::{Api, Change, Informer, Informers, Scope};
+use isopod_client::{Api, Change, Client, Informer, Informers, Scope};
 use isopod_component_server::query::query_pairs;
 use isopod_component_server::{ExtraPage, PageRenderer};
 use isopod_controller_manager::OwnerGraph;
@@ -38,7 +38,7 @@ pub struct Config<'a> {
     /// The TLS versions and cipher suites to serve.
     pub tls_options: &'a isopod_pki::TlsOptions,
     /// Writes the objects.
-    pub admin: kube::Client,
+    pub admin: Client,
     /// The scheduler's informers, which have its identity.
     pub scheduler: Informers,
     /// The garbage collector's graph.
@@ -113,7 +113,7 @@ struct Publisher {
     name: String,
     ip: IpAddr,
     forced: Option<bool>,
-    client: kube::Client,
+    client: Client,
     definitions: Informer<PartialObjectMetadata>,
     services: Informer<Service>,
     slices: Informer<EndpointSlice>,

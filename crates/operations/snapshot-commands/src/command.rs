@@ -11,7 +11,7 @@ use isopod_installation::node::hostname;
 use isopod_installation::process::Process;
 use isopod_store_snapshot::{
     ListedFile, Name, Protection, Pruner, Report, Request, SUFFIX, Schedule, SnapshotFile, SnapshotLocation,
-    ask, check_label, default_directory, finish, read_passphrase, restore,
+    check_label, control_client, default_directory, finish, read_passphrase, restore,
 };
 use std::path::{Path, PathBuf};
 
@@ -155,7 +155,7 @@ async fn save(flags: &Save, data_dir: &Path) -> Result<()> {
     let place = flags.place.place(data_dir)?;
     let protection = flags.protection.protection(&place)?;
     Process::running_server(data_dir)?;
-    let begun = ask::begin(data_dir, &protection).await?;
+    let begun = control_client::begin(data_dir, &protection).await?;
     let taken = finish(begun, &flags.name, &place, data_dir).await?;
     println!("{}", taken.name);
     eprintln!("{} of revision {} in {place}", size(taken.bytes), taken.name.revision);
@@ -174,7 +174,7 @@ async fn save(flags: &Save, data_dir: &Path) -> Result<()> {
 async fn list(flags: &List, data_dir: &Path) -> Result<()> {
     // Only a running server can report its schedule.
     let report = match Process::of(data_dir) {
-        Some(_) => ask::report(data_dir).await.ok(),
+        Some(_) => control_client::report(data_dir).await.ok(),
         None => None,
     };
     let mut places = vec![flags.place.place(data_dir)?];
@@ -357,15 +357,15 @@ async fn put_back(flags: &Restore, data_dir: &Path) -> Result<()> {
 async fn schedule(flags: &SetSchedule, data_dir: &Path) -> Result<()> {
     Process::running_server(data_dir)?;
     let report = match &flags.every {
-        None if flags.off => ask::set(data_dir, None).await?,
-        None => ask::report(data_dir).await?,
+        None if flags.off => control_client::set(data_dir, None).await?,
+        None => control_client::report(data_dir).await?,
         Some(every) => {
             let place = flags.place.place(data_dir)?;
             let protection = flags.protection.protection(&place)?;
             place.expiry_warning().inspect(|warning| eprintln!("warning: {warning}"));
             let schedule = Schedule { every: every.clone(), keep: flags.keep, place, protection };
             schedule.check()?;
-            ask::set(data_dir, Some(&schedule)).await?
+            control_client::set(data_dir, Some(&schedule)).await?
         }
     };
     print!("{}", show(&report));

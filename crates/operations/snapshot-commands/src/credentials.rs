@@ -19,6 +19,7 @@ const ECS_AGENT: &str = "http://169.254.170.2";
 pub(crate) type Variable<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 /// A variable of this process. CI systems set those that they have no value for to the empty string.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub(crate) fn of_process(name: &str) -> Option<String> {
     std::env::var(name).ok().as_deref().and_then(non_empty)
 }

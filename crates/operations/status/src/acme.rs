@@ -3,7 +3,7 @@
 use crate::assess::{NAMES_MAX, names};
 use anyhow::Result;
 use isopod_api::view::core::ConfigMap;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_ingress_core::acme::schedule::{FAILURES, Failure};
 use jiff::{SignedDuration, Timestamp};
 
@@ -11,7 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(1);
 
 /// Sorted by Secret.
-pub(super) async fn gather(client: &kube::Client) -> Result<Vec<Failure>> {
+pub(super) async fn gather(client: &Client) -> Result<Vec<Failure>> {
     let map = Api::<ConfigMap>::namespaced(client.clone(), "kube-system").get_opt(FAILURES).await?;
     let map = map.unwrap_or_default();
     let mut failures: Vec<Failure> =

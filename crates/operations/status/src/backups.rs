@@ -4,12 +4,12 @@ use crate::report::BackupStatus;
 use anyhow::Result;
 use isopod_api::view::core::ConfigMap;
 use isopod_cli::output::age;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_local_volume::backups::{CONFIG_MAP, NAMESPACE, Record, Run};
 use jiff::Timestamp;
 
 /// `None` if no backup was ever attempted or scheduled.
-pub(super) async fn gather(client: &kube::Client, now: Timestamp) -> Result<Option<BackupStatus>> {
+pub(super) async fn gather(client: &Client, now: Timestamp) -> Result<Option<BackupStatus>> {
     let map = Api::<ConfigMap>::namespaced(client.clone(), NAMESPACE).get_opt(CONFIG_MAP).await?;
     Ok(map.and_then(|map| status(&Record::of(&map), now)))
 }

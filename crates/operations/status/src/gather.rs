@@ -223,7 +223,7 @@ pub(crate) async fn machines(
 }
 
 /// All nodes, and whether their heartbeats could be read.
-async fn nodes(client: &kube::Client, deadline: Instant) -> Result<(Vec<NodeStatus>, bool)> {
+async fn nodes(client: &isopod_client::Client, deadline: Instant) -> Result<(Vec<NodeStatus>, bool)> {
     let (nodes, leases) =
         (Api::<Node>::all(client.clone()), Api::<Lease>::namespaced(client.clone(), "kube-node-lease"));
     // The watch cache answers for the nodes even without quorum. Its Leases would then all look old.
@@ -285,7 +285,7 @@ async fn ask_api(report: &mut Report, data_dir: &Path, deadline: Instant) -> Res
 }
 
 /// The error of a list that returns no Secret, and yet covers all.
-async fn unreadable_secrets(client: &kube::Client) -> Result<Option<String>> {
+async fn unreadable_secrets(client: &isopod_client::Client) -> Result<Option<String>> {
     let none = ListParams::default().match_any().labels("any,!any");
     match Api::<Secret>::all(client.clone()).list_metadata(&none).await {
         Err(kube::Error::Api(status)) if status.message.contains("failed to decode") => {

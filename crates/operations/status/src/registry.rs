@@ -19,7 +19,7 @@ pub(crate) enum RegistryServer {
     None,
 }
 
-pub(super) async fn gather(client: &kube::Client, data_dir: &Path) -> Result<RegistryServer> {
+pub(super) async fn gather(client: &isopod_client::Client, data_dir: &Path) -> Result<RegistryServer> {
     Ok(match NodeSettings::fetch(client.clone()).await?.images.registry_server {
         None => RegistryServer::None,
         Some(name) if NodeRecord::node_name(data_dir)?.is_none_or(|own| own == name) => RegistryServer::This,

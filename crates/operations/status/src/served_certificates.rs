@@ -7,9 +7,10 @@ use isopod_api::Value;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::Secret;
+use isopod_api::view::gateway::{Gateway, ObjectReference};
 use isopod_api::view::networking::Ingress;
-use isopod_client::Api;
 use isopod_client::api_error::has_code;
+use isopod_client::{Api, Client};
 use isopod_pki::x509::Certificate;
 use jiff::Timestamp;
 use kube::api::ListParams;
@@ -23,7 +24,7 @@ const HOLDERS: [&str; 3] = [
 const DAY_SECONDS: i64 = 24 * 60 * 60;
 
 /// The first to expire comes first.
-pub(super) async fn gather(client: &kube::Client) -> Result<Vec<CertificateStatus>> {
+pub(super) async fn gather(client: &Client) -> Result<Vec<CertificateStatus>> {
     let list = async |path: &str| -> Result<Value> {
         // The watch cache answers this even without quorum.
         match client.request(http::Request::get(format!("{path}?resourceVersion=0")).body(Vec::new())?).await
@@ -53,10 +54,10 @@ fn items(list: &Value) -> &[Value] {
 /// The Secrets that an object names, as `NAMESPACE/NAME`.
 fn secrets_of(object: &Value) -> impl Iterator<Item = String> {
     let of_ingress = Ingress::of(object).spec().tls().iter().map(|entry| (None, entry.secret_name()));
-    let listeners = items(&object["spec"]["listeners"]).iter();
-    let references = listeners.flat_map(|listener| items(&listener["tls"]["certificateRefs"]));
-    let of_gateway = references
-        .map(|reference| (reference["namespace"].as_str(), reference["name"].as_str().unwrap_or_default()));
+    let listeners = Gateway::of(object).spec().listeners().iter();
+    let references = listeners.flat_map(|listener| listener.tls().certificate_refs());
+    let of_gateway =
+        references.map(|reference| (reference.field(ObjectReference::NAMESPACE).get(), reference.name()));
     let all = of_ingress.chain(of_gateway).filter(|(_, name)| !name.is_empty());
     all.map(|(namespace, name)| format!("{}/{name}", namespace.unwrap_or(object.metadata().namespace())))
 }

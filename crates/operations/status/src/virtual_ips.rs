@@ -14,7 +14,7 @@ const FRESH_SECONDS_MAX: i64 = 2;
 const RENEWAL_TIME_MAX: Duration = Duration::from_millis(800);
 
 /// The server's flags. An earlier isopod has only `/flagz`, which Kubernetes 1.35 and earlier lack.
-async fn flags(client: &kube::Client) -> Result<String> {
+async fn flags(client: &isopod_client::Client) -> Result<String> {
     match client.request_text(http::Request::get("/isopod/flags").body(Vec::new())?).await {
         Ok(flags) => Ok(flags),
         Err(_) => text_of(client, "/flagz").await,
@@ -22,7 +22,7 @@ async fn flags(client: &kube::Client) -> Result<String> {
 }
 
 /// The addresses that have a Lease, and this server's own.
-pub(super) async fn gather(client: &kube::Client) -> Result<Vec<VirtualIpStatus>> {
+pub(super) async fn gather(client: &isopod_client::Client) -> Result<Vec<VirtualIpStatus>> {
     let (flags, leases) = tokio::join!(flags(client), VirtualIpLease::list(client.clone()));
     let own: Option<IpAddr> = flags?.lines().find_map(|line| line.strip_prefix("api-vip=")?.parse().ok());
     let (first, now) = (leases?, Timestamp::now());

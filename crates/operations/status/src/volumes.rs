@@ -12,7 +12,7 @@ use isopod_api::view::core::{
 };
 use isopod_api::well_known::FAKE_NODE;
 use isopod_cli::output::format_error;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_host::disk::Disk;
 use isopod_rules::local_volumes::{ClassPath, is_on, is_shared, is_used_by, node_of};
 use isopod_rules::node::is_ready;
@@ -57,7 +57,7 @@ fn candidate(volume: &PersistentVolume, nodes: &[Node]) -> Option<LostVolume> {
 }
 
 /// Asks each Ready node about its volumes.
-pub(super) async fn of_cluster(client: &kube::Client, deadline: Instant) -> Result<VolumeStatus> {
+pub(super) async fn of_cluster(client: &Client, deadline: Instant) -> Result<VolumeStatus> {
     let cached = ListParams::default().match_any();
     let volumes =
         timeout_at(deadline, Api::<PersistentVolume>::all(client.clone()).list(&cached)).await??.items;
@@ -121,7 +121,7 @@ pub(super) async fn of_cluster(client: &kube::Client, deadline: Instant) -> Resu
 
 /// The shared paths that no node has, or that a node with a pod of one of their volumes lacks.
 async fn unshared(
-    client: &kube::Client,
+    client: &Client,
     volumes: &[PersistentVolume],
     nodes: &[Node],
 ) -> Result<Vec<UnsharedPath>> {
@@ -149,11 +149,7 @@ async fn unshared(
 }
 
 /// Those of the volumes that the node's kubelet does not find.
-async fn missing(
-    client: kube::Client,
-    node: String,
-    mut volumes: Vec<LostVolume>,
-) -> Result<Vec<LostVolume>> {
+async fn missing(client: Client, node: String, mut volumes: Vec<LostVolume>) -> Result<Vec<LostVolume>> {
     let paths = volumes.iter().map(|volume| ("path", &volume.path));
     let url = isopod_http_connection::client::Url::parse_with_params("https://node", paths)?;
     let path = format!(
@@ -174,7 +170,7 @@ fn is_lost(path: &Path) -> bool {
 }
 
 /// Checks the volumes of this node's pods, which are all that its identity may read.
-pub(super) async fn of_own_pods(client: kube::Client, node: &str) -> Result<VolumeStatus> {
+pub(super) async fn of_own_pods(client: Client, node: &str) -> Result<VolumeStatus> {
     let own = ListParams::default().match_any().fields(&format!("spec.nodeName={node}"));
     let mut claims = BTreeSet::new();
     for pod in Api::<Pod>::all(client.clone()).list(&own).await? {

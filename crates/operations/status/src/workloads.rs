@@ -34,7 +34,7 @@ pub(crate) async fn report(directories: &Directories, patience: Duration) -> Res
     let Ok(Ok(client)) = timeout_at(deadline, admin::admin_client(&directories.data_dir)).await else {
         return Ok(report);
     };
-    let (reader, now) = (Reader::bounded(client, OBJECTS_MAX, LIST_BYTES_MAX), Timestamp::now());
+    let (reader, now) = (Reader::bounded(client.into(), OBJECTS_MAX, LIST_BYTES_MAX), Timestamp::now());
     let limits =
         Limits::within(deadline.saturating_duration_since(Instant::now()).saturating_sub(RULES_TIME));
     let mut diagnosis = diagnose(&reader, &Inquiry::Overview, now, limits).await;

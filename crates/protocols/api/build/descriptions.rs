@@ -15,6 +15,7 @@ use serde_json::{Map, Value, json};
 const OWN: &str = "facts/descriptions.txt";
 
 /// The directory with the types of the release that the workspace selects, wherever Cargo keeps the package.
+#[allow(clippy::disallowed_methods, reason = "Cargo's variables")]
 fn source_directory() -> PathBuf {
     let variable = |name| std::env::var_os(name).expect("cargo sets it");
     let mut cargo = Command::new(variable("CARGO"));

@@ -1,12 +1,12 @@
 //! Reads the tables of types, and merges the versions and releases of each API group.
 //!
 //! A kind's storage version depends on the release, and its rules do not, so a type has the fields of all its versions.
-//! Where versions disagree on a field's type, the most stable and newest one decides.
+//! Where versions disagree on a field's type, the most stable and newest one decides, and `facts/casts.txt` says so.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-const TABLES: [&str; 2] = ["facts/types.txt", "facts/metrics-types.txt"];
+const TABLES: [&str; 3] = ["facts/types.txt", "facts/metrics-types.txt", "facts/gateway-types.txt"];
 const RESOURCES: [&str; 2] = ["facts/resources.txt", "facts/metrics-resources.txt"];
 
 /// The API groups, by the first part of their packages' keys.
@@ -52,9 +52,21 @@ pub(crate) struct Field {
     pub(crate) is_pointer: bool,
     /// The enumeration of the strings in the field.
     pub(crate) values: Option<Name>,
+    /// Whether another version or release has another type.
+    pub(crate) is_retyped: bool,
+    /// Its line in the table, from the type on.
+    pub(crate) line: String,
 }
 
-#[derive(Clone)]
+impl Field {
+    fn new(group: &str, words: &[&str]) -> Field {
+        let bare = words[0].trim_start_matches('*');
+        let (shape, is_pointer) = (shape(group, bare), bare != words[0]);
+        Field { shape, is_pointer, values: None, is_retyped: false, line: words.join(" ") }
+    }
+}
+
+#[derive(Clone, PartialEq)]
 pub(crate) enum Shape {
     Scalar(String),
     Struct(Name),
@@ -66,7 +78,7 @@ fn group_of(package: &str) -> &str {
     package.split('/').next().unwrap_or(package)
 }
 
-fn name(group: &str, text: &str) -> Name {
+pub(crate) fn name(group: &str, text: &str) -> Name {
     let (package, name) = text.split_once(':').unwrap_or((group, text));
     Name { group: group_of(package).to_owned(), name: name.to_owned() }
 }
@@ -102,7 +114,7 @@ fn add_package(groups: &mut Groups, key: &str, lines: std::str::Lines<'_>) {
                 current = name.to_owned();
                 let fields = &mut group.structs.entry(current.clone()).or_default().fields;
                 if flags.iter().any(|flags| flags.contains('k')) {
-                    let string = Field { shape: shape(own, "string"), is_pointer: false, values: None };
+                    let string = Field::new(own, &["string"]);
                     fields.extend(["apiVersion", "kind"].map(|name| (name.to_owned(), string.clone())));
                 }
             }
@@ -113,9 +125,10 @@ fn add_package(groups: &mut Groups, key: &str, lines: std::str::Lines<'_>) {
                     parent.inlined.insert(name(own, bare));
                     continue;
                 }
-                let new = Field { shape: shape(own, bare), is_pointer: bare != text, values: None };
+                let new = Field::new(own, &[&[text], attributes].concat());
                 let values = attributes.iter().find_map(|word| word.strip_prefix("e="));
-                let field = parent.fields.entry(field.to_owned()).or_insert(new);
+                let field = parent.fields.entry(field.to_owned()).or_insert_with(|| new.clone());
+                field.is_retyped |= field.shape != new.shape;
                 field.values = field.values.take().or(values.map(|text| name(own, text)));
             }
             _ => {}
@@ -136,7 +149,7 @@ fn flattened(groups: &Groups, own: &Struct) -> Struct {
     flat
 }
 
-fn text_of(tables: [&str; 2]) -> String {
+fn text_of<const N: usize>(tables: [&str; N]) -> String {
     let read = |table| {
         println!("cargo:rerun-if-changed={table}");
         std::fs::read_to_string(table).expect("a file of this crate")

@@ -12,7 +12,7 @@ fn view(shape: &Shape, values: Option<&Name>) -> String {
     match shape {
         Shape::Struct(name) => path(name),
         Shape::List(item) => format!("v::List<{}>", view(item, values)),
-        Shape::Map(value) => format!("v::Dict<{}>", view(value, values)),
+        Shape::Map(value) => format!("v::StringMap<{}>", view(value, values)),
         Shape::Scalar(scalar) => match (scalar.as_str(), values) {
             ("string", Some(name)) => format!("v::OneOf<{}>", path(name)),
             ("string", None) => "v::Str".to_owned(),
@@ -20,7 +20,7 @@ fn view(shape: &Shape, values: Option<&Name>) -> String {
             ("bool", _) => "v::Bool".to_owned(),
             ("bytes", _) => "v::Base64".to_owned(),
             ("time" | "microtime", _) => "v::Time".to_owned(),
-            ("quantity", _) => "v::Amount".to_owned(),
+            ("quantity", _) => "v::QuantityString".to_owned(),
             ("intstr", _) => "v::IntOrString".to_owned(),
             _ => "v::Any".to_owned(),
         },
@@ -44,6 +44,26 @@ fn reader(field: &Field, view: &str, name: &str) -> (String, String) {
     }
 }
 
+/// One line about a field, from the facts in the table.
+fn doc(json: &str, field: &Field) -> String {
+    let mut words = field.line.split(' ');
+    let upstream = words.next().unwrap_or_default().replace("{}", "map[string]");
+    let fact = |word: &str| match word.split_once('=').unwrap_or((word, "")) {
+        ("!", _) => Some(", required".to_owned()),
+        ("?", _) => Some(", optional".to_owned()),
+        ("i", _) => Some(", immutable".to_owned()),
+        ("d", default) => Some(format!(", by default `{default}`")),
+        ("k", keys) => Some(format!(", keyed by `{keys}`")),
+        _ => None,
+    };
+    let retyped = if field.is_retyped { "; other versions have another type" } else { "" };
+    let text =
+        format!("The field `{json}`: `{upstream}`{}{retyped}.", String::from_iter(words.filter_map(fact)));
+    let alias =
+        if names::getter(json) == json { String::new() } else { format!("#[doc(alias = {json:?})] ") };
+    format!("#[doc = {text:?}] {alias}")
+}
+
 fn write_struct(out: &mut String, groups: &Groups, name: &str, own: &Struct) {
     let (mut methods, mut cursors) = (String::new(), String::new());
     for (json, field) in &own.fields {
@@ -53,6 +73,7 @@ fn write_struct(out: &mut String, groups: &Groups, name: &str, own: &Struct) {
             (names::constant(json), names::getter(json), names::mutable_getter(json));
         let (result, body) = reader(field, &view, json);
         methods += &format!("pub const {constant}: v::Field<Self, {view}> = v::Field::new({json:?});\n");
+        methods += &doc(json, field);
         methods += &format!("#[inline] pub fn {getter}(&self) -> {result} {{ {body} }}\n");
         match &field.shape {
             Shape::Struct(_) | Shape::Map(_) => {
@@ -80,7 +101,9 @@ fn write_struct(out: &mut String, groups: &Groups, name: &str, own: &Struct) {
     for inlined in &own.inlined {
         let (method, view) = (names::conversion(&inlined.name), path(inlined));
         methods += &format!("#[inline] pub fn {method}(&self) -> &{view} {{ self.0.view() }}\n");
-        cursors += &format!("#[inline] pub fn {method}(&self) -> v::At<'v, {view}> {{ self.cast() }}\n");
+        cursors += &format!(
+            "#[inline] pub fn {method}(&self) -> v::At<'v, {view}> {{ self.clone().any().typed() }}\n"
+        );
     }
     *out += &format!(
         "structure!({name});\nimpl {name} {{\n{methods}}}\nimpl<'v> v::At<'v, {name}> {{\n{cursors}}}\n"
@@ -88,9 +111,13 @@ fn write_struct(out: &mut String, groups: &Groups, name: &str, own: &Struct) {
 }
 
 /// The source of all views.
-pub(crate) fn source(groups: &Groups) -> String {
+pub(crate) fn source(groups: &Groups, casts: &[(Name, Name)]) -> String {
     let mut out = String::new();
+    for (source, target) in casts {
+        out += &format!("impl Cast<{}> for {} {{}}\n", path(target), path(source)).replace("v::", "self::");
+    }
     for (module, group) in groups {
+        out += &format!("#[doc = \"The types of the API group `{module}`.\"]\n");
         out += "#[allow(missing_docs, clippy::all, reason = \"the names are upstream's\")]\n";
         out += &format!("pub mod {module} {{\nuse crate::view as v;\n");
         for (name, values) in &group.enums {

@@ -1,63 +1,114 @@
-//! What clients need to know of an object and of its kind.
-//!
-//! The [views](crate::view) of built-in kinds implement these traits, and so do the types that kube-rs accepts, for
-//! custom resources and for programs that use the client library with other structs.
+//! What the [views](crate::view) of whole objects have in common: their metadata, and the resource of a built-in kind.
 
-use std::borrow::Cow;
 use std::fmt::Debug;
 
+use jiff::Timestamp;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::Value;
-use crate::view::View;
-use crate::view::meta::ObjectMeta;
+use crate::view::meta::{ObjectMeta, OwnerReference, PartialObjectMetadata};
+use crate::view::{List, Str, StringMap, View};
 
-/// An object with metadata.
-pub trait ApiObject: DeserializeOwned + Send + Sync + 'static {
-    /// Whether this type is a view, and so can share a value.
-    const IS_VIEW: bool = false;
+/// The view of an object with metadata.
+pub trait ApiObject: View + Clone + Debug + PartialEq + Serialize + DeserializeOwned + Send + Sync {
+    /// The `apiVersion` and `kind` of all objects of this view, if they have the same.
+    const API_VERSION_AND_KIND: Option<(&str, &str)> = None;
+
+    /// Sets `apiVersion` and `kind` if the view has them and they are absent, as in the items of a list.
+    fn complete_type(&mut self) {
+        let header = PartialObjectMetadata::of_mut(self.json_mut());
+        if let Some((api_version, kind)) = Self::API_VERSION_AND_KIND
+            && !header.has(PartialObjectMetadata::KIND)
+        {
+            header
+                .set(PartialObjectMetadata::API_VERSION, api_version)
+                .set(PartialObjectMetadata::KIND, kind);
+        }
+    }
+
+    /// The metadata.
+    fn meta(&self) -> &ObjectMeta {
+        self.json().metadata()
+    }
+
+    /// The mutable metadata, created if it is absent.
+    fn meta_mut(&mut self) -> &mut ObjectMeta {
+        self.json_mut().metadata_mut()
+    }
 
     /// `metadata.name`, empty if absent.
-    fn name(&self) -> &str;
-    /// `metadata.namespace`, empty if absent.
-    fn namespace(&self) -> &str;
-    /// `metadata.uid`, empty if absent.
-    fn uid(&self) -> &str;
-    /// `metadata.resourceVersion`, empty if absent.
-    fn resource_version(&self) -> &str;
-    /// The UID of the owner that is its controller.
-    fn controller_uid(&self) -> Option<&str>;
-    /// Shares a value without copying it, if this type is a view.
-    fn from_shared(value: &Value) -> Option<Self>;
-    /// Its value, if this type is a view.
-    fn as_shared(&self) -> Option<&Value> {
-        None
+    fn name(&self) -> &str {
+        self.meta().name()
     }
-    /// Sets `apiVersion` and `kind` if the type holds them and they are absent, as in the items of a list.
-    fn complete_type(&mut self);
-}
 
-/// An object whose type determines its resource.
-pub trait Kind: ApiObject {
-    /// The resource that serves it.
-    fn resource() -> KindResource;
-}
+    /// `metadata.namespace`, empty if absent.
+    fn namespace(&self) -> &str {
+        self.meta().namespace()
+    }
 
-/// The resource of a kind.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KindResource {
-    /// The API group, empty for the core group.
-    pub group: Cow<'static, str>,
-    /// `apps/v1`, or `v1` in the core group.
-    pub api_version: Cow<'static, str>,
-    /// The kind.
-    pub kind: Cow<'static, str>,
-    /// The resource's name in URLs.
-    pub plural: Cow<'static, str>,
+    /// `metadata.uid`, empty if absent.
+    fn uid(&self) -> &str {
+        self.meta().uid()
+    }
+
+    /// `metadata.resourceVersion`, empty if absent.
+    fn resource_version(&self) -> &str {
+        self.meta().resource_version()
+    }
+
+    /// `metadata.generation`, 0 if absent.
+    fn generation(&self) -> i64 {
+        self.meta().generation()
+    }
+
+    /// The labels.
+    fn labels(&self) -> &StringMap<Str> {
+        self.meta().labels()
+    }
+
+    /// The annotations.
+    fn annotations(&self) -> &StringMap<Str> {
+        self.meta().annotations()
+    }
+
+    /// The finalizers.
+    fn finalizers(&self) -> &List<Str> {
+        self.meta().finalizers()
+    }
+
+    /// The owner references.
+    fn owners(&self) -> &[OwnerReference] {
+        self.meta().owner_references().as_slice()
+    }
+
+    /// The owner that is its controller.
+    fn controller(&self) -> Option<&OwnerReference> {
+        self.meta().controller()
+    }
+
+    /// The UID of that owner.
+    fn controller_uid(&self) -> Option<&str> {
+        self.controller().map(OwnerReference::uid)
+    }
+
+    /// Whether the object with this UID is its controller.
+    fn controlled_by(&self, uid: &str) -> bool {
+        self.controller_uid() == Some(uid)
+    }
+
+    /// When it was created.
+    fn created(&self) -> Option<Timestamp> {
+        self.meta().creation_timestamp().get()
+    }
+
+    /// Whether its deletion has started.
+    fn deleting(&self) -> bool {
+        self.meta().is_deleting()
+    }
 }
 
 /// The view of a built-in kind, in the most stable version that any release serves.
-pub trait BuiltInKind: View + Kind + Clone + Debug + Default + PartialEq + serde::Serialize {
+pub trait BuiltInKind: ApiObject + Default {
     /// The API group, empty for the core group.
     const GROUP: &str;
     /// The version.
@@ -81,66 +132,16 @@ pub trait BuiltInKind: View + Kind + Clone + Debug + Default + PartialEq + serde
         }
         object
     }
-
-    /// The metadata, for code that is generic over the kind.
-    fn meta(&self) -> &ObjectMeta {
-        self.json().metadata()
-    }
-
-    /// The mutable metadata, for code that is generic over the kind.
-    fn meta_mut(&mut self) -> &mut ObjectMeta {
-        self.json_mut().metadata_mut()
-    }
 }
 
 impl ObjectMeta {
     /// The owner that is the object's controller.
-    pub fn controller(&self) -> Option<&crate::view::meta::OwnerReference> {
+    pub fn controller(&self) -> Option<&OwnerReference> {
         self.owner_references().iter().find(|owner| owner.controller() == Some(true))
     }
 
     /// Whether the object's deletion has started.
     pub fn is_deleting(&self) -> bool {
         self.deletion_timestamp().is_set()
-    }
-}
-
-impl<K: kube_core::Resource + DeserializeOwned + Send + Sync + 'static> ApiObject for K {
-    fn name(&self) -> &str {
-        self.meta().name.as_deref().unwrap_or_default()
-    }
-
-    fn namespace(&self) -> &str {
-        self.meta().namespace.as_deref().unwrap_or_default()
-    }
-
-    fn uid(&self) -> &str {
-        self.meta().uid.as_deref().unwrap_or_default()
-    }
-
-    fn resource_version(&self) -> &str {
-        self.meta().resource_version.as_deref().unwrap_or_default()
-    }
-
-    fn controller_uid(&self) -> Option<&str> {
-        let mut owners = self.meta().owner_references.iter().flatten();
-        owners.find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())
-    }
-
-    fn from_shared(_: &Value) -> Option<Self> {
-        None
-    }
-
-    fn complete_type(&mut self) {}
-}
-
-impl<K: kube_core::Resource<DynamicType = ()> + DeserializeOwned + Send + Sync + 'static> Kind for K {
-    fn resource() -> KindResource {
-        KindResource {
-            group: K::group(&()),
-            api_version: K::api_version(&()),
-            kind: K::kind(&()),
-            plural: K::plural(&()),
-        }
     }
 }

@@ -44,5 +44,4 @@ pub mod view;
 pub mod well_known;
 pub mod yaml;
 
-pub use object::Object;
 pub use value::{Map, Text, Value};

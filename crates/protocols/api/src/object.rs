@@ -1,19 +1,10 @@
-//! An API object as a dynamic value, with accessors for the metadata that every kind has.
+//! Functions on objects of any kind.
 
 use crate::view::View;
-use crate::view::meta::{Condition, ObjectMeta};
+use crate::view::meta::Condition;
 use crate::{Map, Value};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
-
-/// A JSON object with `apiVersion`, `kind` and `metadata`.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub struct Object(pub Value);
-
-fn text<'a>(value: &'a Value, key: &str) -> &'a str {
-    value.get(key).and_then(Value::as_str).unwrap_or_default()
-}
 
 /// Splits an `apiVersion`, such as `apps/v1` or `v1`, into group and version.
 pub fn split_api_version(api_version: &str) -> (&str, &str) {
@@ -49,80 +40,6 @@ fn without_place(error: serde_json::Error) -> serde_json::Error {
 pub fn value_of<K: Serialize + ?Sized>(object: &K) -> Value {
     let text = serde_json::to_vec(object).expect("a typed object is always JSON");
     Value::from_json(&text).expect("what was written can be read")
-}
-
-impl Object {
-    /// `apiVersion`, empty when absent.
-    pub fn api_version(&self) -> &str {
-        text(&self.0, "apiVersion")
-    }
-    /// `kind`, empty when absent.
-    pub fn kind(&self) -> &str {
-        text(&self.0, "kind")
-    }
-    /// Views the object as a type of the API.
-    pub fn view<T: View>(&self) -> &T {
-        self.0.view()
-    }
-    /// Views the object mutably as a type of the API.
-    pub fn view_mut<T: View>(&mut self) -> &mut T {
-        self.0.view_mut()
-    }
-    /// `metadata`.
-    pub fn metadata(&self) -> &ObjectMeta {
-        self.0.metadata()
-    }
-    /// `metadata`, created if absent.
-    pub fn metadata_mut(&mut self) -> &mut ObjectMeta {
-        self.0.metadata_mut()
-    }
-    /// `metadata.name`.
-    pub fn name(&self) -> &str {
-        self.metadata().name()
-    }
-    /// `metadata.namespace`.
-    pub fn namespace(&self) -> &str {
-        self.metadata().namespace()
-    }
-    /// `metadata.uid`.
-    pub fn uid(&self) -> &str {
-        self.metadata().uid()
-    }
-    /// `metadata.resourceVersion` as text.
-    pub fn resource_version(&self) -> &str {
-        self.metadata().resource_version()
-    }
-    /// One label.
-    pub fn label(&self, key: &str) -> Option<&str> {
-        self.metadata().labels().get(key)
-    }
-    /// `metadata.annotations`.
-    pub fn annotations(&self) -> BTreeMap<String, String> {
-        self.metadata().annotations().to_map()
-    }
-    /// One annotation.
-    pub fn annotation(&self, key: &str) -> Option<&str> {
-        self.metadata().annotations().get(key)
-    }
-    /// Sets the value at a path of field names, creating intermediate objects.
-    pub fn set(&mut self, path: &[&str], value: impl Into<Value>) {
-        let Some((last, parents)) = path.split_last() else {
-            self.0 = value.into();
-            return;
-        };
-        let mut at = &mut self.0;
-        for key in parents {
-            let map = as_map(at);
-            at = map.get_or_insert_with(key, || Value::Object(Map::new()));
-        }
-        as_map(at).insert(*last, value.into());
-    }
-    /// Removes and returns the value at a path of field names.
-    pub fn remove(&mut self, path: &[&str]) -> Option<Value> {
-        let (last, parents) = path.split_last()?;
-        let parent = parents.iter().try_fold(&mut self.0, |value, key| value.get_mut(key))?;
-        parent.as_object_mut()?.remove(last)
-    }
 }
 
 fn as_map(value: &mut Value) -> &mut Map {
@@ -168,14 +85,6 @@ mod tests {
     fn typed_conversion_error_has_no_line_or_column() {
         let fault = typed::<Vec<String>>(&json!(["a", 7])).unwrap_err();
         assert_eq!(fault.to_string(), "invalid type: integer `7`, expected a string");
-    }
-
-    #[test]
-    fn nested_fields_are_set_and_removed_by_path() {
-        let mut o = Object::default();
-        o.set(&["spec", "a", "b"], 1);
-        assert_eq!(o.0, json!({"spec": {"a": {"b": 1}}}));
-        assert_eq!(o.remove(&["spec", "a", "b"]), Some(json!(1)));
     }
 
     #[test]

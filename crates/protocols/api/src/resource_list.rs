@@ -17,7 +17,7 @@ pub trait Quantities {
     fn quantities(&self) -> impl Iterator<Item = (&str, Quantity)>;
 }
 
-impl Quantities for crate::view::Dict<crate::view::Amount> {
+impl Quantities for crate::view::StringMap<crate::view::QuantityString> {
     fn quantities(&self) -> impl Iterator<Item = (&str, Quantity)> {
         crate::view::View::json(self).as_object().into_iter().flat_map(Quantities::quantities)
     }

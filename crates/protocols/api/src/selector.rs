@@ -88,15 +88,9 @@ impl Labels for BTreeMap<String, String> {
     }
 }
 
-impl Labels for crate::view::Dict<crate::view::Str> {
+impl Labels for crate::view::StringMap<crate::view::Str> {
     fn label(&self, key: &str) -> Option<&str> {
         self.get(key)
-    }
-}
-
-impl Labels for crate::Object {
-    fn label(&self, key: &str) -> Option<&str> {
-        crate::Object::label(self, key)
     }
 }
 

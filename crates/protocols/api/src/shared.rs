@@ -1,6 +1,6 @@
 //! How the API server and a client in its process pass objects to each other, without writing them as text.
 //!
-//! The client attaches a [`Handover`] to a list or watch request as an extension, which no request from the network
+//! The client attaches a [`SharedQueue`] to a list or watch request as an extension, which no request from the network
 //! can have. The request passes all layers of the API server as any other does. The API server may then put an object
 //! into the queue instead of the response:
 //! - a list has `"items":[]`, and the queue has the items;
@@ -50,9 +50,9 @@ pub struct SharedObject {
 
 /// The queue of one request.
 #[derive(Clone, Debug, Default)]
-pub struct Handover(Arc<Mutex<VecDeque<SharedObject>>>);
+pub struct SharedQueue(Arc<Mutex<VecDeque<SharedObject>>>);
 
-impl Handover {
+impl SharedQueue {
     fn queue(&self) -> MutexGuard<'_, VecDeque<SharedObject>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

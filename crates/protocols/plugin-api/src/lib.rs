@@ -4,7 +4,6 @@
 //! Plugins are servers on Unix sockets. Kubelet plugin calls are unary, except for the device health streams. Messages
 //! contain the published fields that are used here; both ends skip unknown fields.
 
-mod authority;
 pub mod csi;
 pub mod device_plugin;
 pub mod dra;
@@ -18,7 +17,6 @@ pub mod registration;
 mod serve;
 mod socket;
 
-pub use authority::AnyAuthority;
 pub use serve::{Responses, StreamHandler, UnaryHandler, accept, listen, serve, serve_streams};
 pub use socket::{Bytes, Error, ResponseStream, Socket};
 pub use tonic::{Code, Status};

@@ -19,7 +19,7 @@ use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use crate::{AnyAuthority, Bytes};
+use crate::Bytes;
 
 /// Handles a call: takes the method path and the encoded request, and returns the encoded response.
 pub type UnaryHandler = Arc<
@@ -133,7 +133,9 @@ async fn serve_client(stream: UnixStream, handler: StreamHandler) {
     });
     let server = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
     // A client that disconnects mid-call is not a server error.
-    let _ = server.serve_connection(TokioIo::new(AnyAuthority::new(stream)), service).await;
+    let _ = server
+        .serve_connection(TokioIo::new(isopod_http_connection::Tolerant::grpc_server(stream)), service)
+        .await;
 }
 
 #[cfg(test)]
@@ -141,15 +143,24 @@ mod tests {
     use tokio::io::AsyncWriteExt;
 
     use super::*;
-    use crate::authority::{END_HEADERS, END_STREAM, HEADERS, PREFACE, frame};
 
     const DATA: u8 = 0;
+    const HEADERS: u8 = 1;
     const SETTINGS: u8 = 4;
+    const END_STREAM: u8 = 0x1;
+    const END_HEADERS: u8 = 0x4;
+    const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+        [&(payload.len() as u32).to_be_bytes()[1..], &[kind, flags], &stream.to_be_bytes(), payload].concat()
+    }
 
     /// The spellings are those of old and new versions of grpc-go, and of the C library.
     #[tokio::test]
     async fn a_client_may_give_the_socket_path_as_authority() {
-        for authority in ["/run/kubelet.sock", "%2Frun%2Fkubelet.sock", "run%2Fkubelet.sock"] {
+        for authority in
+            ["/run/kubelet.sock", "http://127.0.0.1:2379", "%2Frun%2Fkubelet.sock", "run%2Fkubelet.sock"]
+        {
             let (called, mut calls) = tokio::sync::mpsc::channel(1);
             let handler: UnaryHandler = Arc::new(move |method, request| {
                 called.try_send((method, request)).unwrap();

@@ -16,8 +16,7 @@ pub const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 pub const DEFAULT_CLASS: [&str; 2] =
     ["storageclass.kubernetes.io/is-default-class", "storageclass.beta.kubernetes.io/is-default-class"];
 
-/// The StorageClass name of a claim: `None` if unset, empty if it explicitly requests no class. A volume has
-/// these fields too.
+/// The StorageClass name of a claim: `None` if unset, empty if it explicitly requests no class.
 #[must_use]
 pub fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim.metadata().annotations().get(CLASS_ANNOTATION).or_else(|| claim.spec().storage_class_name())
@@ -26,7 +25,8 @@ pub fn class_of(claim: &PersistentVolumeClaim) -> Option<&str> {
 /// The class of a volume; empty when it has none.
 #[must_use]
 pub fn class_of_volume(volume: &PersistentVolume) -> &str {
-    class_of(volume.cast()).unwrap_or_default()
+    let annotated = volume.metadata().annotations().get(CLASS_ANNOTATION);
+    annotated.unwrap_or(volume.spec().storage_class_name())
 }
 
 /// The default StorageClass.

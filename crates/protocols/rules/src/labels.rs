@@ -5,7 +5,7 @@
 use isopod_api::selector::Labels;
 use isopod_api::view::core::{Service, ServiceType};
 use isopod_api::view::meta::LabelSelector;
-use isopod_api::view::{Dict, Str};
+use isopod_api::view::{Str, StringMap};
 
 /// Whether the selector selects the labels. A selector without terms selects everything, and so does an absent one: where
 /// that must select nothing, the caller checks. An unknown operator selects nothing.
@@ -30,12 +30,12 @@ pub fn is_empty(selector: &LabelSelector) -> bool {
 }
 
 /// Whether every pair of a map selector (Service, ReplicationController) is among the labels.
-pub fn includes(labels: &impl Labels, selector: &Dict<Str>) -> bool {
+pub fn includes(labels: &impl Labels, selector: &StringMap<Str>) -> bool {
     selector.iter().all(|(key, value)| labels.label(key) == Some(value))
 }
 
 /// The selector of a Service whose endpoints are managed by the cluster.
-pub fn service_selector(service: &Service) -> Option<&Dict<Str>> {
+pub fn service_selector(service: &Service) -> Option<&StringMap<Str>> {
     let spec = service.spec();
     (spec.type_() != ServiceType::ExternalName && !spec.selector().is_empty()).then(|| spec.selector())
 }
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn selectors_match_by_labels_and_expression_operators() {
-        let labels = Dict::<Str>::from_iter([("app", "web")]);
+        let labels = StringMap::<Str>::from_iter([("app", "web")]);
         for (selector, want) in [
             (r#"{}"#, true),
             (r#"{"matchLabels":{"app":"web"}}"#, true),

@@ -6,7 +6,7 @@
 use isopod_api::release::changes::kubelet::RESIZE_COUNTS_LARGEST_TOTAL;
 use isopod_api::resource_list::{Quantities, ResourceList, Total, peak};
 use isopod_api::view::core::{Container, PodSpec, PodStatus, ResourceRequirements};
-use isopod_api::view::{Amount, Dict, Field, View};
+use isopod_api::view::{Field, QuantityString, StringMap, View};
 
 use crate::{pod, resource_names};
 
@@ -26,14 +26,14 @@ impl Kind {
     }
 
     /// The list's field.
-    pub fn field(self) -> Field<ResourceRequirements, Dict<Amount>> {
+    pub fn field(self) -> Field<ResourceRequirements, StringMap<QuantityString>> {
         match self {
             Self::Requests => ResourceRequirements::REQUESTS,
             Self::Limits => ResourceRequirements::LIMITS,
         }
     }
 
-    fn of(self, resources: &ResourceRequirements) -> Option<&Dict<Amount>> {
+    fn of(self, resources: &ResourceRequirements) -> Option<&StringMap<QuantityString>> {
         resources.field(self.field()).if_set()
     }
 }
@@ -107,15 +107,15 @@ fn largest_total<'a>(
     assumed: &ResourceList<'a>,
 ) -> ResourceList<'a> {
     let is_feasible = !is_infeasible(status);
-    let desired = |container: &'a Container| -> Option<&'a Dict<Amount>> {
+    let desired = |container: &'a Container| -> Option<&'a StringMap<QuantityString>> {
         kind.of(container.resources()).filter(|_| is_feasible)
     };
-    let allocated = |container: &'a Container| -> Option<&'a Dict<Amount>> {
+    let allocated = |container: &'a Container| -> Option<&'a StringMap<QuantityString>> {
         let reported =
             Reported::of_container(status, container, kind).and_then(|reported| reported.allocated);
         reported.filter(|_| kind == Kind::Requests).or_else(|| desired(container))
     };
-    let actual = |container: &'a Container| -> Option<&'a Dict<Amount>> {
+    let actual = |container: &'a Container| -> Option<&'a StringMap<QuantityString>> {
         let reported = Reported::of_container(status, container, kind).and_then(|reported| reported.actual);
         reported.or_else(|| allocated(container))
     };
@@ -160,7 +160,7 @@ pub fn has_pod_level(spec: &PodSpec) -> bool {
 /// The largest of the desired, actual and allocated amounts. An infeasible resize never takes effect, so its desired
 /// amounts do not count.
 fn effective<'a>(
-    declared: Option<&'a Dict<Amount>>,
+    declared: Option<&'a StringMap<QuantityString>>,
     kind: Kind,
     reported: Option<(&PodStatus, Reported<'a>)>,
 ) -> ResourceList<'a> {
@@ -180,8 +180,8 @@ fn effective<'a>(
 
 /// The resources of a container or pod according to its status.
 struct Reported<'a> {
-    actual: Option<&'a Dict<Amount>>,
-    allocated: Option<&'a Dict<Amount>>,
+    actual: Option<&'a StringMap<QuantityString>>,
+    allocated: Option<&'a StringMap<QuantityString>>,
 }
 
 impl<'a> Reported<'a> {

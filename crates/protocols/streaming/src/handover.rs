@@ -1,7 +1,7 @@
 //! Passes a client's connection from one server of a process to the next, in place of its bytes.
 //!
 //! An exec goes from the API server through the kubelet to the runtime. Where two of them share a process, the request
-//! is a function call that carries a [`Handover`], and the last one reads and writes the client's own connection. That
+//! is a function call that carries a [`PendingUpgrade`], and the last one reads and writes the client's own connection. That
 //! connection is released only by the first server's 101 response.
 
 use std::io;
@@ -27,19 +27,19 @@ type Guards = Vec<Arc<Mutex<dyn Send>>>;
 
 /// A connection that is yet to be upgraded, and what the servers on its way tie to it. It is a request extension.
 #[derive(Clone)]
-pub struct Handover {
+pub struct PendingUpgrade {
     upgrade: OnUpgrade,
     guards: Guards,
     shutdowns: Vec<CancellationToken>,
 }
 
-impl std::fmt::Debug for Handover {
+impl std::fmt::Debug for PendingUpgrade {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Handover").finish_non_exhaustive()
     }
 }
 
-impl Handover {
+impl PendingUpgrade {
     /// For the connection of a server's own client.
     #[must_use]
     pub fn new(upgrade: OnUpgrade) -> Self {

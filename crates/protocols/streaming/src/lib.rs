@@ -32,7 +32,7 @@ pub use backend::{
 };
 pub use buffer::{QUIET_AFTER, ReadBuffer};
 pub use error::Error;
-pub use handover::{Handover, InProcessPort, InProcessServer};
+pub use handover::{InProcessPort, InProcessServer, PendingUpgrade};
 pub use pipe::pipe;
 pub use server::StreamingServer;
 pub use stopping::{OpenStreams, STOP_GRACE};

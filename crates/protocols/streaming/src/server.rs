@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backend::{Backend, Session};
 use crate::command::Kind;
-use crate::handover::Handover;
+use crate::handover::PendingUpgrade;
 use crate::idle::Watched;
 use crate::pipe::linger;
 use crate::stopping::STREAM_PROTOCOL;
@@ -119,7 +119,7 @@ impl StreamingServer {
         permit: Option<Permit>,
     ) {
         let service = hyper::service::service_fn(|mut request: Request<Incoming>| {
-            let client = Handover::take(&mut request).holding(permit.clone());
+            let client = PendingUpgrade::take(&mut request).holding(permit.clone());
             let response = self.respond(&request.map(drop), client).map(Full::new);
             // Only a valid token leads to an upgrade.
             if response.status() == StatusCode::SWITCHING_PROTOCOLS
@@ -140,7 +140,7 @@ impl StreamingServer {
     }
 
     /// Responds to the request for a session's URL. If that is with 101, the session runs on `client`.
-    pub fn respond(&self, request: &Request<()>, client: Handover) -> Response<Bytes> {
+    pub fn respond(&self, request: &Request<()>, client: PendingUpgrade) -> Response<Bytes> {
         let mut path = request.uri().path().trim_start_matches('/').split('/');
         let (kind, token) = (path.next().unwrap_or_default(), path.next().unwrap_or_default());
         let Some(upgrade) = Upgrade::of(request.headers()) else {

@@ -5,7 +5,7 @@
 //! come from `isopod-pki`.
 //!
 //! kube-rs and tonic dial inside their own connection pools, so those two clients do not come through here.
-
+#![allow(clippy::disallowed_types, reason = "this is the wrapper")]
 #![warn(missing_docs)]
 
 use std::io;

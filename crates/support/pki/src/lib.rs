@@ -12,6 +12,8 @@
 //!   [replaced](Pki::replace_admin_key) by an RSA key.
 //!
 //! Every TLS client and server loads its [keys](key) and verifies [certificates](x509) here, by the rules of Go.
+//!
+//! Every TLS connection takes its keys and its verifier from this crate; a pure core uses only its parsers.
 
 mod admin_key;
 mod authority;

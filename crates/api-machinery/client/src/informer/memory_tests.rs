@@ -11,15 +11,15 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::ops::Range;
 
-use k8s_openapi::api::core::v1::Pod;
+use isopod_api::view::core::Pod;
 
 use self::pods::running_pod;
 use super::*;
+use crate::list_watch::DECODED;
 use crate::store::{BY_CONTROLLER_UID, LARGE_FROM, PACKED_FROM, controller_uid};
 
 thread_local! {
     static ALLOCATED: Cell<usize> = const { Cell::new(0) };
-    static DECODED: Cell<usize> = const { Cell::new(0) };
 }
 
 struct CountingAllocator;
@@ -129,51 +129,16 @@ async fn only_a_large_store_drops_decoded_objects() {
             std::future::pending::<Result<http::Response<kube::client::Body>, std::convert::Infallible>>()
         });
         let watch =
-            ListWatch::new(kube::Client::new(silent, "default"), "/api/v1/pods".into(), Default::default());
+            ListWatch::new(crate::Client::new(silent, "default"), "/api/v1/pods".into(), Default::default());
         let running = run(watch, Box::new(reflect), CachePosition::default(), CancellationToken::new());
         tokio::time::timeout(3 * EXPIRY_PERIOD, running).await.unwrap_err();
         assert_eq!((pod.upgrade().is_some(), store.len()), (is_kept, count));
     }
 }
 
-/// A pod that counts in `DECODED` how often one is decoded.
-#[derive(serde::Deserialize)]
-struct CountedPod(isopod_api::view::core::Pod);
-
-impl ApiObject for CountedPod {
-    fn name(&self) -> &str {
-        ApiObject::name(&self.0)
-    }
-
-    fn namespace(&self) -> &str {
-        ApiObject::namespace(&self.0)
-    }
-
-    fn uid(&self) -> &str {
-        ApiObject::uid(&self.0)
-    }
-
-    fn resource_version(&self) -> &str {
-        ApiObject::resource_version(&self.0)
-    }
-
-    fn controller_uid(&self) -> Option<&str> {
-        ApiObject::controller_uid(&self.0)
-    }
-
-    fn from_shared(_: &isopod_api::Value) -> Option<Self> {
-        None
-    }
-
-    /// It is called once for each decoded object.
-    fn complete_type(&mut self) {
-        DECODED.set(DECODED.get() + 1);
-    }
-}
-
 #[test]
 fn a_batch_of_registrations_decodes_each_object_once_and_keeps_none() {
-    let mut reflect = Reflect::<CountedPod>::new();
+    let mut reflect = Reflect::<Pod>::new();
     add(&mut reflect, 0..LARGE_FROM);
     let (informer, calls) = (reflect.informer.clone(), Arc::new(Mutex::new([0; 10])));
     let before = ALLOCATED.get();
@@ -198,10 +163,10 @@ fn a_batch_of_registrations_decodes_each_object_once_and_keeps_none() {
 
 #[test]
 fn an_index_that_another_batch_has_only_declared_is_filled_when_add_index_returns() {
-    let mut reflect = Reflect::<CountedPod>::new();
+    let mut reflect = Reflect::<Pod>::new();
     add(&mut reflect, 0..REPLICAS);
     let (informer, owner) = (reflect.informer.clone(), controller_uid(&decoded(&document(0))));
-    informer.store().declare_indexes(vec![NewIndex::new(BY_CONTROLLER_UID, controller_uid::<CountedPod>)]);
+    informer.store().declare_indexes(vec![NewIndex::new(BY_CONTROLLER_UID, controller_uid::<Pod>)]);
     informer.add_index(BY_CONTROLLER_UID, controller_uid);
     assert_eq!(informer.store().by_index(BY_CONTROLLER_UID, &owner[0]).len(), REPLICAS);
 }

@@ -342,15 +342,13 @@ mod memory_tests;
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::core::v1::ConfigMap;
+    use isopod_api::view::core::ConfigMap;
 
     use super::*;
 
     fn object(name: &str, version: &str) -> Document {
-        let mut map = ConfigMap::default();
-        map.metadata.namespace = Some("ns".into());
-        map.metadata.name = Some(name.into());
-        map.metadata.resource_version = Some(version.into());
+        let map =
+            isopod_api::json!({"metadata": {"namespace": "ns", "name": name, "resourceVersion": version}});
         Document::of(&serde_json::to_string(&map).unwrap()).0
     }
 
@@ -417,7 +415,7 @@ mod tests {
             std::future::pending::<Result<http::Response<kube::client::Body>, std::convert::Infallible>>()
         });
         let list =
-            ListWatch::new(kube::Client::new(server, "default"), "/api/v1/pods".into(), Default::default());
+            ListWatch::new(crate::Client::new(server, "default"), "/api/v1/pods".into(), Default::default());
         let (sender, mut expiries) = watch::channel(0);
         tokio::spawn(run(
             list,

@@ -71,7 +71,7 @@ async fn lead(work: impl AsyncFnOnce(&Mutex<Server>)) -> (ElectionOutcome<()>, A
         }
     });
     let config = LeaderElectionConfig::new("kube-system", "test", "one");
-    let elector = LeaderElector::new(kube::Client::new(service, "default"), config).recording("tester");
+    let elector = LeaderElector::new(crate::Client::new(service, "default"), config).recording("tester");
     let outcome = elector.run(CancellationToken::new(), |_| work(&server)).await;
     pass(1).await;
     (outcome, server)

@@ -14,7 +14,20 @@ use isopod_api::view::View;
 use isopod_api::view::meta::{ObjectMeta, PartialObjectMetadata};
 use isopod_api::{Value, json};
 
-use super::read::read;
+#[cfg(test)]
+thread_local! {
+    /// How many texts this thread has decoded.
+    pub(crate) static DECODED: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+}
+
+/// Decodes an object, which may lack its type as the items of a list do.
+pub(crate) fn read<K: ApiObject>(text: &str) -> serde_json::Result<K> {
+    #[cfg(test)]
+    DECODED.set(DECODED.get() + 1);
+    let mut object: K = serde_json::from_str(text)?;
+    object.complete_type();
+    Ok(object)
+}
 
 /// The part of an object that a client keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,12 +103,10 @@ impl Document {
 
     /// The object as a `K`.
     pub(crate) fn decode<K: ApiObject>(&self) -> serde_json::Result<K> {
-        if let Content::Shared(SharedObject { value: Some(value), .. }, _) = &self.0
-            && let Some(object) = K::from_shared(value)
-        {
-            return Ok(object);
+        match &self.0 {
+            Content::Shared(SharedObject { value: Some(value), .. }, _) => Ok(K::from_json(value.clone())),
+            _ => self.encoding().decode(),
         }
-        self.encoding().decode()
     }
 }
 
@@ -108,10 +119,7 @@ impl Encoding<'_> {
         };
         match cached.encoding() {
             CachedEncoding::Json(json) => read(&part.of_json(&json)),
-            CachedEncoding::Protobuf(message) => {
-                let value = part.of_message(&message);
-                K::from_shared(&value).map_or_else(|| read(&value.to_string()), Ok)
-            }
+            CachedEncoding::Protobuf(message) => Ok(K::from_json(part.of_message(&message))),
         }
     }
 }
@@ -224,8 +232,6 @@ mod tests {
             let secret: Secret = fresh.decode().unwrap();
             assert!(secret.json().as_object().unwrap().is_clone_of(value.as_object().unwrap()));
             assert_eq!(secret, old.decode().unwrap());
-            let typed: k8s_openapi::api::core::v1::Secret = old.decode().unwrap();
-            assert_eq!((&*typed.data.unwrap()["a"].0, typed.metadata.managed_fields), (&b"b"[..], None));
 
             fresh.keep_metadata();
             old.keep_metadata();

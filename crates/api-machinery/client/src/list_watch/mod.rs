@@ -11,14 +11,13 @@
 mod document;
 mod event;
 mod freshness;
-mod read;
 mod response;
 mod typed;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use isopod_api::shared::Handover;
+use isopod_api::shared::SharedQueue;
 use isopod_backoff::Backoff;
 use kube::api::{ListParams, WatchParams};
 use kube::core::Request;
@@ -30,11 +29,12 @@ use crate::recovery::{Remedy, Requests};
 use freshness::{Monitor, is_older};
 use response::{ListBody, Open, unversioned};
 
+#[cfg(test)]
+pub(crate) use document::DECODED;
 pub use document::Document;
-pub(crate) use document::{Encoding, Part};
+pub(crate) use document::{Encoding, Part, read};
 pub use event::Event;
 pub use freshness::Freshness;
-pub(crate) use read::read;
 pub use typed::Watch;
 
 /// Objects per page of a list.
@@ -76,7 +76,7 @@ enum State {
 
 /// List and watch of one resource.
 pub struct ListWatch {
-    client: kube::Client,
+    client: crate::Client,
     resource: Request,
     selectors: Selectors,
     state: State,
@@ -104,9 +104,9 @@ async fn within<T>(limit: Duration, request: impl Future<Output = kube::Result<T
 /// Lets an API server in this process share the objects of a request.
 fn with_handover(
     request: Result<http::Request<Vec<u8>>, kube::core::request::Error>,
-) -> Result<(http::Request<Vec<u8>>, Handover), Error> {
+) -> Result<(http::Request<Vec<u8>>, SharedQueue), Error> {
     let mut request = request.map_err(|error| Box::new(kube::Error::BuildRequest(error)))?;
-    let handover = Handover::default();
+    let handover = SharedQueue::default();
     request.extensions_mut().insert(handover.clone());
     Ok((request, handover))
 }
@@ -118,7 +118,7 @@ fn is_gone(error: &kube::Error) -> bool {
 
 impl ListWatch {
     /// Lists and watches the collection at a path such as `/api/v1/pods`.
-    pub(crate) fn new(client: kube::Client, path: String, selectors: Selectors) -> Self {
+    pub(crate) fn new(client: crate::Client, path: String, selectors: Selectors) -> Self {
         Self {
             client,
             resource: Request::new(path),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::{AsyncBufRead, AsyncBufReadExt};
 use isopod_api::codec::outline;
-use isopod_api::shared::{Handover, MARKER};
+use isopod_api::shared::{MARKER, SharedQueue};
 use kube::core::Status;
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -18,7 +18,7 @@ pub(super) struct Open {
     /// The last resource version received.
     pub(super) version: String,
     pub(super) lines: Pin<Box<dyn AsyncBufRead + Send>>,
-    pub(super) handover: Handover,
+    pub(super) handover: SharedQueue,
     /// The incomplete next line.
     pub(super) line: Vec<u8>,
     pub(super) opened: Instant,
@@ -84,7 +84,7 @@ pub(super) struct ListBody {
 }
 
 impl ListBody {
-    pub(super) fn of(text: &str, handover: &Handover) -> Result<Self, Error> {
+    pub(super) fn of(text: &str, handover: &SharedQueue) -> Result<Self, Error> {
         let Page { metadata, items } = parse(text)?;
         let items = items.into_iter().flatten().map(|item| Document::of(item.get()).0);
         let shared = std::iter::from_fn(|| handover.pop()).map(Document::shared);

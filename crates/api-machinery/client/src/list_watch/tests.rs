@@ -7,12 +7,15 @@ use std::sync::Arc;
 use http::{Request, Response};
 use isopod_api::identity::UserInfo;
 use isopod_api::view::View;
+use isopod_api::view::core::ConfigMap;
 use isopod_api::{Value, json};
-use k8s_openapi::api::core::v1::ConfigMap;
 use kube::client::Body;
 use parking_lot::Mutex;
 
 use super::*;
+
+/// Stands for a number that is out of range.
+const UNDECODABLE: &str = "undecodable";
 
 /// Returns scripted responses in order, and records each query.
 #[derive(Clone, Default)]
@@ -34,10 +37,10 @@ impl Script {
     }
 
     fn answer(&self, code: u16, body: &str) {
-        self.answers.lock().push_back((code, body.to_owned()));
+        self.answers.lock().push_back((code, body.replace(&format!("{UNDECODABLE:?}"), "1e999")));
     }
 
-    fn client(&self) -> kube::Client {
+    fn client(&self) -> crate::Client {
         let script = self.clone();
         let service = tower::service_fn(move |request: Request<Body>| {
             let query = request.uri().query().unwrap_or_default().to_owned();
@@ -72,7 +75,7 @@ fn object(name: &str, version: &str) -> Value {
 async fn next_events(watch: &mut Watch<ConfigMap>, count: usize) -> Vec<String> {
     let mut out = Vec::new();
     for _ in 0..count {
-        let name = |map: ConfigMap| map.metadata.name.expect("a name");
+        let name = |map: ConfigMap| map.metadata().name().to_owned();
         out.push(match watch.next().await {
             Ok(Event::Listing) => "listing".to_owned(),
             Ok(Event::Listed(map)) => format!("listed {}", name(map)),
@@ -140,7 +143,7 @@ async fn failed_lists_are_retried_with_backoff() {
     let elapsed = begun.elapsed();
     assert!(elapsed > RETRY_MAX * 5 && elapsed < RETRY_MAX * 14, "{elapsed:?}");
     let map = watch.state().await.expect("a state").expect("an object");
-    assert_eq!(map.metadata.name.as_deref(), Some("a"));
+    assert_eq!(map.metadata().name(), "a");
     assert!(script.asked.lock().iter().all(|query| query.contains("fieldSelector=metadata.name%3Da")));
 }
 
@@ -173,7 +176,7 @@ async fn silent_watch_connection_is_reopened() {
 async fn undecodable_watch_event_causes_a_relist() {
     let script = Script::default();
     script.list("", "7", &[]);
-    script.watch(&[("ADDED", json!({"metadata": {"resourceVersion": "8", "name": 1}}))]);
+    script.watch(&[("ADDED", json!({"metadata": {"resourceVersion": "8", "name": UNDECODABLE}}))]);
     script.list("", "9", &["a"]);
     let mut watch = Watch::<ConfigMap>::all(script.client());
     assert_eq!(next_events(&mut watch, 5).await, ["listing", "complete", "error", "listing", "listed a"]);
@@ -182,7 +185,7 @@ async fn undecodable_watch_event_causes_a_relist() {
 #[tokio::test(start_paused = true)]
 async fn undecodable_list_is_retried_with_backoff() {
     let script = Script::default();
-    let bad = json!({"metadata": {"resourceVersion": "7"}, "items": [{"metadata": {"name": 1}}]});
+    let bad = json!({"metadata": {"resourceVersion": "7"}, "items": [{"metadata": {"name": UNDECODABLE}}]});
     for _ in 0..20 {
         script.answer(200, &bad.to_string());
     }
@@ -203,7 +206,7 @@ async fn a_metadata_informer_gets_no_annotations() {
     script.answer(200, &json!({"metadata": {"resourceVersion": "7"}, "items": [annotated("a")]}).to_string());
     script.watch(&[("ADDED", annotated("b"))]);
     let informers = crate::Informers::new(script.client(), Default::default());
-    let resource = kube::core::ApiResource::erase::<ConfigMap>(&());
+    let resource = kube::core::ApiResource::erase::<k8s_openapi::api::core::v1::ConfigMap>(&());
     let informer = informers.metadata(&resource, crate::Scope::default());
     let mut changed = informer.subscribe();
     for name in ["a", "b"] {

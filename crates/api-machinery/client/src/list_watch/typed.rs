@@ -1,6 +1,6 @@
 //! Decodes the events of a [`ListWatch`] into typed objects, for callers that need no informer's store.
 
-use isopod_api::kind::Kind;
+use isopod_api::kind::BuiltInKind;
 
 use super::{Error, Event, ListWatch, Selectors};
 use crate::api::path_of;
@@ -12,23 +12,23 @@ pub struct Watch<K> {
     listed: Option<K>,
 }
 
-impl<K: Kind> Watch<K> {
+impl<K: BuiltInKind> Watch<K> {
     /// All objects of the kind.
-    pub fn all(client: kube::Client) -> Self {
+    pub fn all(client: crate::Client) -> Self {
         Self::new(client, None, Selectors::default())
     }
 
     /// The object with this name, in this namespace if the kind is namespaced.
-    pub fn object(client: kube::Client, namespace: Option<&str>, name: &str) -> Self {
+    pub fn object(client: crate::Client, namespace: Option<&str>, name: &str) -> Self {
         Self::matching(client, namespace, format!("metadata.name={name}"))
     }
 
     /// The objects that match a field selector, in this namespace if one is given.
-    pub fn matching(client: kube::Client, namespace: Option<&str>, fields: String) -> Self {
+    pub fn matching(client: crate::Client, namespace: Option<&str>, fields: String) -> Self {
         Self::new(client, namespace, Selectors { fields: Some(fields), ..Selectors::default() })
     }
 
-    fn new(client: kube::Client, namespace: Option<&str>, selectors: Selectors) -> Self {
+    fn new(client: crate::Client, namespace: Option<&str>, selectors: Selectors) -> Self {
         let documents = ListWatch::new(client, path_of::<K>(namespace), selectors);
         Self { documents, listed: None }
     }

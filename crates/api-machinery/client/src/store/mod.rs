@@ -342,20 +342,19 @@ pub fn controller_uid<K: ApiObject>(object: &K) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use k8s_openapi::api::core::v1::ConfigMap;
+    use isopod_api::kind::BuiltInKind;
+    use isopod_api::view::core::ConfigMap;
 
     use super::*;
 
     fn object(namespace: &str, name: &str, label: &str) -> Arc<ConfigMap> {
-        let mut map = ConfigMap::default();
-        map.metadata.namespace = Some(namespace.to_owned());
-        map.metadata.name = Some(name.to_owned());
-        map.metadata.labels = Some(BTreeMap::from([("app".to_owned(), label.to_owned())]));
+        let mut map = ConfigMap::named(namespace, name);
+        map.metadata_mut().labels_mut().insert("app", label);
         Arc::new(map)
     }
 
     fn names(objects: &[Arc<ConfigMap>]) -> Vec<&str> {
-        objects.iter().filter_map(|object| object.metadata.name.as_deref()).collect()
+        objects.iter().map(|object| object.name()).collect()
     }
 
     #[test]
@@ -369,9 +368,7 @@ mod tests {
             )
         };
         put(object("a", "one", "x"));
-        store.add_index("app", |map: &ConfigMap| {
-            map.metadata.labels.iter().flat_map(|labels| labels.get("app").cloned()).collect()
-        });
+        store.add_index("app", |map: &ConfigMap| Vec::from_iter(map.labels().get("app").map(str::to_owned)));
         put(object("a", "two", "x"));
         put(object("a-b", "three", "x"));
         assert_eq!(names(&store.by_index("app", "x")), ["three", "one", "two"]);

@@ -8,7 +8,7 @@ mod error;
 use isopod_api::field::ErrorList;
 use isopod_api::view::apiextensions::{ConversionResponse, ConversionReview, WebhookConversion};
 use isopod_api::view::meta::{ObjectMeta, PartialObjectMetadata};
-use isopod_api::view::{Dict, Field, Str, View};
+use isopod_api::view::{Field, Str, StringMap, View};
 use isopod_api::{Value, json, object};
 
 pub use error::ConversionError;
@@ -173,7 +173,7 @@ impl Review<'_> {
 fn restore_metadata(
     sent: &ObjectMeta,
     object: &mut Value,
-    rules: [(Field<ObjectMeta, Dict<Str>>, MetaRule); 2],
+    rules: [(Field<ObjectMeta, StringMap<Str>>, MetaRule); 2],
 ) -> Result<(), MetadataError> {
     let mut metadata = sent.if_set().cloned().unwrap_or_default();
     // A null is another error than an absent field.

@@ -3,7 +3,7 @@
 use isopod_api::Value;
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::view::apiextensions::{CustomResourceValidation, JSONSchemaProps as Props};
-use isopod_api::view::{Any, Dict, Field, List, Str, View};
+use isopod_api::view::{Any, Field, List, Str, View};
 
 use super::{defaults, property_of, rules, structure, subschema};
 use crate::embedded::MetaRule;
@@ -51,7 +51,7 @@ pub(super) fn validate(
     let at = at.child("openAPIV3Schema");
     if has_status {
         let ty = schema.type_();
-        let mut keywords = schema.cast::<Dict<Any>>().keys();
+        let mut keywords = schema.field_names();
         let others = keywords.any(|key| !AT_ROOT.iter().any(|allowed| allowed.name() == key));
         if !ty.is_empty() && ty != "object" {
             let detail = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";

@@ -2,9 +2,9 @@
 //! no structure.
 
 use isopod_api::field::{Error, ErrorList, Path};
+use isopod_api::view::View;
 use isopod_api::view::apiextensions::JSONSchemaProps as Props;
 use isopod_api::view::meta::ObjectMeta;
-use isopod_api::view::{Any, Dict, View};
 use isopod_api::{Value, json};
 
 use super::{property_of, subschema};
@@ -106,7 +106,7 @@ fn meta(schema: &Props, level: Level, at: &Path, errors: &mut ErrorList) {
         .keys()
         .all(|name| name == ObjectMeta::NAME.name() || name == ObjectMeta::GENERATE_NAME.name());
     let allowed = [Props::TYPE.name(), Props::DEFAULT.name(), Props::PROPERTIES.name()];
-    let nothing_else = metadata.cast::<Dict<Any>>().keys().all(|key| allowed.contains(&key));
+    let nothing_else = metadata.field_names().all(|key| allowed.contains(&key));
     if !only_names || !nothing_else {
         let detail = "must not specify anything other than name and generateName, but metadata is implicitly specified";
         errors.push(Error::forbidden(&at.child("properties").key("metadata"), detail));

@@ -3,7 +3,7 @@
 use isopod_api::quantity::Quantity;
 use isopod_api::status::Status;
 use isopod_api::view::core::{Container, LimitRange, LimitRangeItem, PersistentVolumeClaim, Pod, PodSpec};
-use isopod_api::view::{Amount, Dict, View as _};
+use isopod_api::view::{QuantityString, StringMap, View as _};
 use isopod_rules::messages::admission::{RATIO_BOUND, USAGE_BOUND};
 use isopod_rules::resources::{Kind, Options, of_containers};
 
@@ -67,7 +67,11 @@ fn admit(request: &mut Request<'_>, view: &View) -> Result<(), Status> {
 }
 
 /// Sets the defaults of unset resources, and returns their names.
-fn set_defaults<'a>(container: &mut Container, defaults: &'a Dict<Amount>, kind: Kind) -> Vec<&'a str> {
+fn set_defaults<'a>(
+    container: &mut Container,
+    defaults: &'a StringMap<QuantityString>,
+    kind: Kind,
+) -> Vec<&'a str> {
     let mut amounts = container.resources().field(kind.field()).clone();
     let names: Vec<&str> = defaults.keys().filter(|name| !amounts.contains_key(name)).collect();
     for name in &names {

@@ -11,7 +11,7 @@ use isopod_api::selector::{self, LabelSelector, Labels};
 use isopod_api::view::admissionregistration::{
     MatchPolicyType, MatchResources, MutatingWebhook, NamedRuleWithOperations, ScopeType,
 };
-use isopod_api::view::{Dict, Str, View as _, meta};
+use isopod_api::view::{Str, StringMap, View as _, meta};
 
 use super::{Operation, Request, Target};
 
@@ -202,7 +202,7 @@ impl Rule {
 }
 
 /// The labels of an object, borrowed.
-struct LabelsOf<'a>(&'a Dict<Str>);
+struct LabelsOf<'a>(&'a StringMap<Str>);
 
 fn of(object: &Value) -> LabelsOf<'_> {
     LabelsOf(object.metadata().labels())

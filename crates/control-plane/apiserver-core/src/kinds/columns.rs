@@ -2,7 +2,7 @@
 
 use isopod_api::Value;
 use isopod_api::selector::LabelSelector;
-use isopod_api::view::{Dict, Str, Time, View, meta};
+use isopod_api::view::{Str, StringMap, Time, View, meta};
 use jiff::Timestamp;
 
 /// One column of a table (`metav1.TableColumnDefinition`).
@@ -102,7 +102,7 @@ pub(super) fn selector(selector: &meta::LabelSelector) -> Value {
 }
 
 /// A map of labels as text, `<none>` when it is absent or empty.
-pub(super) fn labels(labels: &Dict<Str>) -> Value {
+pub(super) fn labels(labels: &StringMap<Str>) -> Value {
     let pairs: Vec<String> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
     or(&pairs.join(","), "<none>").into()
 }

@@ -3,7 +3,7 @@
 
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::view::meta::{ObjectMeta, OwnerReference, PartialObjectMetadata};
-use isopod_api::view::{At, Dict, List, Str, View, check, check_update};
+use isopod_api::view::{At, List, Str, StringMap, View, check, check_update};
 use isopod_api::{Value, names};
 
 /// Validates a name, or a `generateName` prefix if the flag is set, and returns error messages.
@@ -83,7 +83,7 @@ pub fn validate(object: &Value, namespaced: bool, rule: NameRule) -> ErrorList {
 }
 
 /// Labels (also used for label maps elsewhere in objects).
-pub fn validate_labels(labels: &Dict<Str>, path: &Path) -> ErrorList {
+pub fn validate_labels(labels: &StringMap<Str>, path: &Path) -> ErrorList {
     let mut errors = ErrorList::new();
     for (key, value) in labels.iter() {
         errors.extend(names::is_qualified_name(key).into_iter().map(|m| Error::invalid(path, key, m)));
@@ -93,7 +93,7 @@ pub fn validate_labels(labels: &Dict<Str>, path: &Path) -> ErrorList {
 }
 
 /// Annotations (also used for annotation maps elsewhere in objects).
-pub fn validate_annotations(annotations: &Dict<Str>, path: &Path) -> ErrorList {
+pub fn validate_annotations(annotations: &StringMap<Str>, path: &Path) -> ErrorList {
     let mut errors = ErrorList::new();
     let mut size = 0;
     for (key, value) in annotations.iter() {

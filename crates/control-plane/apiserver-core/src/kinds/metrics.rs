@@ -4,7 +4,7 @@ use isopod_api::Value;
 use isopod_api::quantity::Quantity;
 use isopod_api::view::meta::ObjectMeta;
 use isopod_api::view::metrics::{ContainerMetrics, NodeMetrics, PodMetrics};
-use isopod_api::view::{Amount, Dict, View};
+use isopod_api::view::{QuantityString, StringMap, View};
 
 use super::Strategy;
 use super::columns::{Column, NAME};
@@ -43,7 +43,7 @@ const POD: Strategy = Strategy {
     ..Strategy::DEFAULT
 };
 
-fn cells(metadata: &ObjectMeta, usages: &[&Dict<Amount>], window: &str) -> Vec<Value> {
+fn cells(metadata: &ObjectMeta, usages: &[&StringMap<QuantityString>], window: &str) -> Vec<Value> {
     let sum = |resource: &str| {
         let amounts = usages.iter().filter_map(|usage| usage.entry(resource).get());
         amounts.reduce(Quantity::add).unwrap_or(Quantity::ZERO).to_string()

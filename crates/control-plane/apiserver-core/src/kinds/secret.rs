@@ -3,7 +3,7 @@
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::view::IMMUTABLE;
 use isopod_api::view::core::Secret;
-use isopod_api::view::{At, Base64, Dict, View, check, check_update};
+use isopod_api::view::{At, Base64, StringMap, View, check, check_update};
 use isopod_api::{Map, Value};
 
 use super::columns::Column;
@@ -96,7 +96,7 @@ fn tls_warning(secret: &Secret) -> Option<String> {
 const REDACTED: &str = "<secret contents redacted>";
 
 /// A registry configuration must be JSON. The error does not include its contents.
-fn json_object<'v>(data: &At<'v, Dict<Base64>>, key: &'v str) {
+fn json_object<'v>(data: &At<'v, StringMap<Base64>>, key: &'v str) {
     let entry = data.entry(key);
     if !data.view().contains_key(key) {
         return entry.required("");

@@ -16,7 +16,7 @@ use isopod_api::Value;
 use isopod_api::quantity::Quantity;
 use isopod_api::resource_list::Quantities as _;
 use isopod_api::view::core::ResourceQuotaSpec;
-use isopod_api::view::{Amount, Dict, View as _};
+use isopod_api::view::{QuantityString, StringMap, View as _};
 use jiff::Timestamp;
 
 pub use check::{Change, Refusal, Reservation, unreserve};
@@ -35,7 +35,7 @@ pub fn amounts(list: &Value) -> Amounts {
 }
 
 /// Like [`amounts`], for a view.
-pub(crate) fn amounts_of(list: &Dict<Amount>) -> Amounts {
+pub(crate) fn amounts_of(list: &StringMap<QuantityString>) -> Amounts {
     amounts(list.json())
 }
 

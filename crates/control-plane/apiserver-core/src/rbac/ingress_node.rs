@@ -7,6 +7,7 @@
 use isopod_api::Value;
 use isopod_api::keys::INGRESS_NODE;
 use isopod_api::view::View as _;
+use isopod_api::view::gateway::{BackendTLSPolicy, Gateway, ObjectReference, ReferenceGrant};
 use isopod_api::view::meta::ObjectMeta;
 use isopod_api::view::networking::{Ingress, IngressTLS};
 
@@ -38,11 +39,6 @@ pub fn is_chosen(node: &Value) -> bool {
     node.metadata().labels().get(INGRESS_NODE) == Some("true")
 }
 
-/// A list of a Gateway API object, which is a custom resource and has no view.
-fn items(list: &Value) -> &[Value] {
-    list.as_array().map(Vec::as_slice).unwrap_or_default()
-}
-
 impl RequestedObject<'_> {
     fn kind(&self) -> &'static str {
         if self.referent == Referent::Secret { "Secret" } else { "ConfigMap" }
@@ -66,33 +62,38 @@ impl RequestedObject<'_> {
     /// Whether a Gateway, ListenerSet or BackendTLSPolicy names it. One of another namespace also needs a
     /// [grant](Self::is_granted).
     pub fn is_named_by(&self, object: &Value) -> bool {
-        let (spec, frontend) = (&object["spec"], &object["spec"]["tls"]["frontend"]);
-        let certificates =
-            items(&spec["listeners"]).iter().flat_map(|it| items(&it["tls"]["certificateRefs"]));
-        let per_port = items(&frontend["perPort"]).iter().map(|port| &port["tls"]);
-        let validated = per_port.chain([&frontend["default"], spec]);
-        let cas = validated.flat_map(|it| items(&it["validation"]["caCertificateRefs"]));
-        let mut references = certificates.chain(cas).chain([&spec["tls"]["backend"]["clientCertificateRef"]]);
-        references.any(|reference| {
-            reference["name"] == self.name
-                && reference["group"].as_str().unwrap_or_default().is_empty()
-                && reference["kind"].as_str().unwrap_or("Secret") == self.kind()
-                && reference["namespace"].as_str().or(object.metadata().field(ObjectMeta::NAMESPACE).get())
-                    == Some(self.namespace)
+        // A ListenerSet has its listeners where a Gateway has them.
+        let (spec, policy) = (Gateway::of(object).spec(), BackendTLSPolicy::of(object).spec());
+        let certificates = spec.listeners().iter().flat_map(|listener| listener.tls().certificate_refs());
+        let frontend = spec.tls().frontend();
+        let validated = frontend.per_port().iter().map(|port| port.tls()).chain([frontend.default()]);
+        let cas = validated.flat_map(|tls| tls.validation().ca_certificate_refs());
+        let of_backends = policy
+            .validation()
+            .ca_certificate_refs()
+            .iter()
+            .chain([spec.tls().backend().client_certificate_ref()]);
+        certificates.chain(cas).chain(of_backends).any(|reference| {
+            let namespace = reference.field(ObjectReference::NAMESPACE).get();
+            reference.field(ObjectReference::NAME).get() == Some(self.name)
+                && reference.group().is_empty()
+                && reference.field(ObjectReference::KIND).get().unwrap_or("Secret") == self.kind()
+                && namespace.or(object.metadata().field(ObjectMeta::NAMESPACE).get()) == Some(self.namespace)
         })
     }
 
     /// Whether a ReferenceGrant of its namespace lets objects of `kind` in `namespace` name it.
     pub fn is_granted(&self, grant: &Value, kind: &str, namespace: &str) -> bool {
-        let from = |from: &Value| {
-            from["group"] == GATEWAY_GROUP && from["kind"] == kind && from["namespace"] == namespace
+        let from = |from: &ObjectReference| {
+            [from.group(), from.kind(), from.namespace()] == [GATEWAY_GROUP, kind, namespace]
         };
-        let to = |to: &Value| {
-            to["group"] == ""
-                && to["kind"] == self.kind()
-                && to["name"].as_str().is_none_or(|name| name == self.name)
+        let to = |to: &ObjectReference| {
+            to.group().is_empty()
+                && to.kind() == self.kind()
+                && to.field(ObjectReference::NAME).get().is_none_or(|name| name == self.name)
         };
-        items(&grant["spec"]["from"]).iter().any(from) && items(&grant["spec"]["to"]).iter().any(to)
+        let spec = ReferenceGrant::of(grant).spec();
+        spec.from().iter().any(from) && spec.to().iter().any(to)
     }
 }
 

@@ -51,7 +51,7 @@ mod tests {
         let on_worker =
             |count| map(&vec![(); count], |()| isopod_files::blocking::is_worker()).contains(&true);
         let found =
-            tokio::spawn(async move { [ITEMS_PER_THREAD_MIN - 1, ITEMS_PER_THREAD_MIN].map(on_worker) });
+            tokio::spawn(async move { [ITEMS_PER_THREAD_MIN, 2 * ITEMS_PER_THREAD_MIN].map(on_worker) });
         assert_eq!(found.await.unwrap(), [true, false]);
     }
 

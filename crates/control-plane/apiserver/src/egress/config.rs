@@ -1,4 +1,5 @@
 //! Parses and validates `EgressSelectorConfiguration` (`apiserver.k8s.io`) with upstream's rules.
+#![allow(clippy::disallowed_types, reason = "only its tests connect")]
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

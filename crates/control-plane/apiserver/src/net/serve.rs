@@ -2,6 +2,7 @@
 //!
 //! One task runs a connection and sends its responses, so everything that is ready, such as the events of a hundred
 //! watches, goes out in one write. Requests that do more than copy bytes from the cache get their own task.
+#![allow(clippy::disallowed_types, reason = "only its tests connect")]
 
 use futures::future::BoxFuture;
 use std::net::{IpAddr, SocketAddr};

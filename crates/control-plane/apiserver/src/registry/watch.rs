@@ -10,7 +10,7 @@ use bytes::Bytes;
 use isopod_api::codec::ordered;
 use isopod_api::codec::proto::frame::{self, Envelope};
 use isopod_api::release::Gate;
-use isopod_api::shared::{Handover, MARKER, SharedObject};
+use isopod_api::shared::{MARKER, SharedObject, SharedQueue};
 use isopod_api::status::Status;
 use isopod_api::view::View;
 use isopod_api::view::meta::{ObjectMeta, Table};
@@ -191,7 +191,7 @@ struct Stream {
     seen: i64,
     encoder: Encoder,
     /// Where a client in this process takes the objects of events from.
-    handover: Option<Handover>,
+    handover: Option<SharedQueue>,
 }
 
 impl futures::Stream for Stream {

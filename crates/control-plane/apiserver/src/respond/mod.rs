@@ -12,7 +12,7 @@ use isopod_api::codec::proto::frame::Envelope;
 use isopod_api::codec::{ordered, proto};
 use isopod_api::object::api_version;
 use isopod_api::schema::Schema;
-use isopod_api::shared::{Handover, ResponseSlot};
+use isopod_api::shared::{ResponseSlot, SharedQueue};
 use isopod_api::status::Status;
 use isopod_api::view::View;
 use isopod_api::view::meta::ObjectMeta;
@@ -214,7 +214,7 @@ pub(crate) fn is_stored(accept: &Accept, resource: &Resource, media: Media) -> b
 }
 
 /// The queue of a client in this process, if the objects that it asks for are those of the cache.
-pub(crate) fn handover(ctx: &Ctx, accept: &Accept, resource: &Resource) -> Option<Handover> {
+pub(crate) fn handover(ctx: &Ctx, accept: &Accept, resource: &Resource) -> Option<SharedQueue> {
     ctx.parts.extensions.get().filter(|_| is_stored(accept, resource, Media::Json)).cloned()
 }
 

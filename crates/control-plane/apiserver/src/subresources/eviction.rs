@@ -104,11 +104,11 @@ async fn evict(server: &ApiServer, write: &Write<'_>, asked: &DeleteOptions) -> 
 async fn budget_of(server: &ApiServer, pod: &Pod) -> Result<Option<PodDisruptionBudget>, Status> {
     let namespace = pod.metadata().namespace();
     let budgets = server.objects.list("policy", "poddisruptionbudgets", namespace).await?;
-    let labels = isopod_api::Object(pod.json().clone());
+    let labels = pod.metadata().labels();
     let mut matching = budgets
         .into_iter()
         .map(PodDisruptionBudget::from_json)
-        .filter(|b| LabelSelector::from_value(b.spec().selector().json()).is_ok_and(|s| s.matches(&labels)));
+        .filter(|b| LabelSelector::from_value(b.spec().selector().json()).is_ok_and(|s| s.matches(labels)));
     let budget = matching.next();
     if matching.next().is_some() {
         return Err(Status::failure(

@@ -13,7 +13,7 @@ use isopod_api::view::core::{Node, NodeAddress, Pod, PodExecOptions, PodPortForw
 use isopod_api::view::{Str, View};
 use isopod_api::well_known::FAKE_NODE;
 use isopod_api::{Value, json};
-use isopod_streaming::Handover;
+use isopod_streaming::PendingUpgrade;
 use rustls::pki_types::ServerName;
 
 use super::{
@@ -288,7 +288,7 @@ async fn stream(server: &Arc<ApiServer>, ctx: &Ctx, backend: &Backend, uri: &str
     let Some(kubelet) = backend.in_process(&server.kubelet_port).await.map_err(dial_error)? else {
         return upgrade(backend, request, client, shutdown, guard).await;
     };
-    request.extensions_mut().insert(Handover::new(client).holding(guard).until(shutdown));
+    request.extensions_mut().insert(PendingUpgrade::new(client).holding(guard).until(shutdown));
     let answer = kubelet.respond(request.into_parts().0).await;
     Ok(if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
         switched(answer.headers())

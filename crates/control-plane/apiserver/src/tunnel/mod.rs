@@ -30,7 +30,7 @@ use isopod_api::status::Status;
 use isopod_connections::dial;
 use isopod_connections::liveness::dispatch::{self, GuardedSender};
 use isopod_http_connection::client::{declare_empty_body, handshake};
-use isopod_streaming::Handover;
+use isopod_streaming::PendingUpgrade;
 use rustls::pki_types::ServerName;
 use tokio_util::sync::CancellationToken;
 
@@ -186,7 +186,7 @@ pub(crate) async fn upgrade(
     if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
         return Ok(relay(answer));
     }
-    Handover::new(client).holding(guard).until(shutdown).pipe_to(&mut answer);
+    PendingUpgrade::new(client).holding(guard).until(shutdown).pipe_to(&mut answer);
     Ok(switched(answer.headers()))
 }
 

@@ -2,6 +2,7 @@
 //!
 //! As in client-go, the command runs for the first call, and again once its credential has expired or the webhook has
 //! answered 401. It gets the server's environment and standard error, and no terminal.
+#![allow(clippy::disallowed_types, reason = "the deadline is that of the program's caller")]
 
 use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;

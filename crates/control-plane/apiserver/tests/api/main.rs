@@ -1,6 +1,7 @@
 //! Integration tests of an in-process API server, through all its layers.
 //!
 //! They form one binary, since each binary would link the whole server.
+#![allow(clippy::disallowed_types, reason = "tests act as outside clients")]
 
 mod added_kinds;
 mod admission_plugins;

@@ -4,6 +4,7 @@
 //! upstream did; then it changes a label on each. Upstream starts again, and must see that label and no other change.
 //!
 //! `cargo test -p isopod-apiserver --test takeover`, as root, after `scripts/install-peer`.
+#![allow(clippy::disallowed_types, reason = "tests act as outside clients")]
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 #[path = "../api/support/mod.rs"]

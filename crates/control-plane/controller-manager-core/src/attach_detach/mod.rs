@@ -26,7 +26,7 @@ use isopod_api::view::storage::{VolumeAttachment, VolumeAttachmentSpec};
 use isopod_rules::node::is_ready;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, reference, until};
+use crate::meta::{reference, until};
 use crate::node_lifecycle::taints;
 use crate::plan::{Action, Continuation, Event, Outcome, PatchKind, Plan, Step, Tail, Target, Tolerate};
 
@@ -58,7 +58,7 @@ struct AttachmentState {
 
 /// State kept between passes.
 #[derive(Debug, Default)]
-pub struct Memory {
+pub struct AttachmentHistory {
     /// By node, then by attachment.
     nodes: BTreeMap<String, BTreeMap<String, AttachmentState>>,
     /// Attachments that were created but not yet observed, with their volume and creation time.
@@ -67,7 +67,7 @@ pub struct Memory {
     last_in_use: BTreeMap<String, Vec<String>>,
 }
 
-impl Memory {
+impl AttachmentHistory {
     /// Call when the named VolumeAttachment was observed, or could not be created.
     pub fn settled(&mut self, attachment: &str) {
         self.created.remove(attachment);
@@ -117,7 +117,7 @@ fn warn_pods(plan: &mut Plan, pods: &[Arc<Pod>], text: &str) {
 }
 
 /// Reconciles the volumes of one node.
-pub fn reconcile(view: &View<'_>, memory: &mut Memory, now: Timestamp) -> Plan {
+pub fn reconcile(view: &View<'_>, memory: &mut AttachmentHistory, now: Timestamp) -> Plan {
     let before = memory.nodes.remove(view.name).unwrap_or_default();
     if view.node.is_some() || view.attachments.is_empty() {
         memory.last_in_use.remove(view.name);
@@ -218,7 +218,7 @@ impl Changes {
         volume: &Volume,
         pods: &[Arc<Pod>],
         mut seen: AttachmentState,
-        memory: &mut Memory,
+        memory: &mut AttachmentHistory,
         now: Timestamp,
     ) {
         let name = volume.attachment(view.name);

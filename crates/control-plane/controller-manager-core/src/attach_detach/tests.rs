@@ -30,7 +30,7 @@ fn attachment(status: Value) -> Arc<VolumeAttachment> {
 
 /// One node through a sequence of passes.
 struct Case {
-    memory: Memory,
+    memory: AttachmentHistory,
     node: Option<Node>,
     wanted: bool,
     attachment: Option<Arc<VolumeAttachment>>,
@@ -40,7 +40,7 @@ struct Case {
 
 impl Case {
     fn new(node: Node) -> Self {
-        let memory = Memory::default();
+        let memory = AttachmentHistory::default();
         Self { memory, node: Some(node), wanted: true, attachment: None, elsewhere: None, seconds: 0 }
     }
     fn check(&mut self, want: Expect) {
@@ -231,7 +231,7 @@ fn in_tree_volumes_are_attached_through_csi_migration() {
         elsewhere: &|_| None,
         force_detach: true,
     };
-    let plan = reconcile(&view, &mut Memory::default(), Timestamp::UNIX_EPOCH);
+    let plan = reconcile(&view, &mut AttachmentHistory::default(), Timestamp::UNIX_EPOCH);
     let create = plan.actions().next().unwrap();
     let crate::plan::Write::Create { body, .. } = &create.write else { panic!("{}", describe(&plan)) };
     let source = &body.value()["spec"]["source"];
@@ -297,7 +297,7 @@ fn an_attachment_without_its_pv_is_detached_unless_it_is_in_use() {
     for (last, is_deleted, detaches) in
         [(&idle, false, true), (&busy, false, false), (&idle, true, true), (&busy, true, false)]
     {
-        let (there, mut memory) = (attachment(json!({"attached": true})), Memory::default());
+        let (there, mut memory) = (attachment(json!({"attached": true})), AttachmentHistory::default());
         memory.node_deleted(last);
         let node = (!is_deleted).then_some(last);
         let view = View {

@@ -8,7 +8,7 @@
 //! on the others but does not scale down.
 
 mod error;
-mod memory;
+mod history;
 mod metric;
 mod query;
 mod replicas;
@@ -35,12 +35,12 @@ use crate::meta::{reference, time};
 use crate::plan::{Action, Event, Plan, Tail};
 
 pub use error::{MetricsError, ScaleSelectorError};
-pub use memory::Memory;
+pub use history::ScalingHistory;
 pub use query::{MetricsQuery, MetricsRequest, MetricsResponse, Sample, Samples};
 pub use zero::is_stopped;
 
 use error::ComputeError;
-use memory::{LimitedReplicas, Range, limit};
+use history::{LimitedReplicas, Range, limit};
 use replicas::{ReplicaCalculator, Tolerances};
 use traffic::{Markers, ObservedTraffic};
 
@@ -215,7 +215,7 @@ impl Decision {
         autoscaler: &HorizontalPodAutoscaler,
         scale: &Scale,
         seen: &ObservedMetrics,
-        memory: &mut Memory,
+        memory: &mut ScalingHistory,
         settings: &Settings,
         now: Timestamp,
     ) -> Self {
@@ -355,7 +355,7 @@ impl Decision {
         spec: &HorizontalPodAutoscalerSpec,
         current: i32,
         wanted: i32,
-        memory: &mut Memory,
+        memory: &mut ScalingHistory,
         settings: &Settings,
     ) -> i32 {
         let (now, range, window) = (self.now, range(spec), settings.downscale_stabilization);
@@ -383,7 +383,7 @@ impl Decision {
     }
 
     /// Updates the status and records events. `failure` is the error message if the scale update failed.
-    pub fn conclude(mut self, failure: Option<&str>, memory: &mut Memory) -> Plan {
+    pub fn conclude(mut self, failure: Option<&str>, memory: &mut ScalingHistory) -> Plan {
         if let Some(Rescale { from, to, reason }) = self.rescale.take() {
             match failure {
                 None => {

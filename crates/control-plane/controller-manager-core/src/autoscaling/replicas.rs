@@ -9,11 +9,10 @@ use std::time::Duration;
 
 use isopod_api::kind::ApiObject;
 use isopod_api::quantity::Quantity;
-use isopod_api::view::Amount;
+use isopod_api::view::QuantityString;
 use isopod_api::view::core::{Pod, PodPhase};
 use jiff::Timestamp;
 
-use crate::meta::Meta;
 use crate::pods;
 
 use super::Settings;
@@ -84,7 +83,7 @@ enum Target<'a> {
     /// A percentage of what each pod requests.
     Percent(i32, &'a BTreeMap<String, i64>),
     /// An amount for each pod.
-    Amount(i64),
+    QuantityString(i64),
 }
 
 impl Target<'_> {
@@ -93,7 +92,7 @@ impl Target<'_> {
         let total: i64 = samples.values().fold(0, |sum, value| sum.saturating_add(*value));
         let count = i64::try_from(samples.len()).unwrap_or(i64::MAX).max(1);
         match self {
-            Self::Amount(target) => {
+            Self::QuantityString(target) => {
                 let usage = total / count;
                 Ok((usage as f64 / *target as f64, usage, None))
             }
@@ -117,7 +116,7 @@ impl Target<'_> {
     /// The usage assumed for a pod without a sample when scaling down.
     fn full(&self, pod: &str) -> i64 {
         match self {
-            Self::Amount(target) => *target,
+            Self::QuantityString(target) => *target,
             Self::Percent(target, requests) => {
                 requests.get(pod).copied().unwrap_or(0).saturating_mul(i64::from((*target).max(100))) / 100
             }
@@ -152,7 +151,7 @@ impl ReplicaCalculator<'_> {
     ) -> Result<Recommendation, ReplicaError> {
         self.some_pods()?;
         let (counted, groups) = self.count(samples, resource)?;
-        self.weigh(counted, &groups, &Target::Amount(amount))
+        self.weigh(counted, &groups, &Target::QuantityString(amount))
     }
 
     /// Keeps one value, which all pods share, at an amount.
@@ -273,7 +272,7 @@ impl ReplicaCalculator<'_> {
 }
 
 /// A quantity in milli-units. The API server rejects quantities that do not parse.
-pub(super) fn milli(amount: &Amount) -> i64 {
+pub(super) fn milli(amount: &QuantityString) -> i64 {
     amount.get().unwrap_or(Quantity::ZERO).milli_value()
 }
 

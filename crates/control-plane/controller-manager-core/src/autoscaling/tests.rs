@@ -50,7 +50,7 @@ fn busy(pods: i32, milli: i64) -> ObservedMetrics {
 
 /// What a pass writes: events, conditions, figures.
 fn check(autoscaler: &HorizontalPodAutoscaler, scale: &Scale, seen: &ObservedMetrics, want: Expect) {
-    let mut memory = Memory::default();
+    let mut memory = ScalingHistory::default();
     let decision = Decision::new(autoscaler, scale, seen, &mut memory, &Settings::default(), now());
     let rescale = decision.rescale.as_ref().map(|change| format!("{} to {}\n", change.from, change.to));
     let plan = decision.conclude(None, &mut memory);
@@ -105,7 +105,7 @@ fn hpa_scales_down_only_after_the_stabilization_window() {
         5 of 5 [{"resource":{"current":{"averageUtilization":10,"averageValue":"100m"},"name":"cpu"},"type":"Resource"}]
     "#]],
     );
-    let (mut memory, settings) = (Memory::default(), Settings::default());
+    let (mut memory, settings) = (ScalingHistory::default(), Settings::default());
     let mut pass = |seconds| {
         let at = plus_seconds(now(), seconds);
         Decision::new(&autoscaler, &scale, &seen, &mut memory, &settings, at).rescale.map(|change| change.to)
@@ -167,7 +167,7 @@ fn failed_metric_blocks_scale_down_but_not_scale_up() {
         4 of 0 [{"resource":{"current":{"averageUtilization":10,"averageValue":"100m"},"name":"cpu"},"type":"Resource"},{"type":""}]
     "#]],
     );
-    let mut memory = Memory::default();
+    let mut memory = ScalingHistory::default();
     let seen = failing(900);
     let decision = Decision::new(&two, &scale(4, "app=web"), &seen, &mut memory, &Settings::default(), now());
     assert_eq!(decision.proposals, [Some(Ordering::Greater), None]);
@@ -206,7 +206,7 @@ fn selector_and_scale_errors_are_reported_in_events_and_conditions() {
     "#]],
     );
     let gone = Decision::without_scale(&one, "deployments.apps \"web\" not found", now());
-    let plan = gone.conclude(None, &mut Memory::default());
+    let plan = gone.conclude(None, &mut ScalingHistory::default());
     expect![[r#"
         event FailedGetScale deployments.apps "web" not found
         update horizontalpodautoscalers/web/status
@@ -214,7 +214,7 @@ fn selector_and_scale_errors_are_reported_in_events_and_conditions() {
         null of 0 null
     "#]]
     .assert_eq(&describe_with_status(&plan));
-    let mut memory = Memory::default();
+    let mut memory = ScalingHistory::default();
     let refused =
         Decision::new(&one, &scale(3, "app=web"), &busy(3, 900), &mut memory, &Settings::default(), now());
     let plan = refused.conclude(Some("forbidden"), &mut memory);
@@ -228,7 +228,7 @@ fn selector_and_scale_errors_are_reported_in_events_and_conditions() {
 #[test]
 fn a_pass_that_changes_nothing_writes_nothing() {
     let mut autoscaler = autoscaler(json!({}));
-    let (mut memory, settings) = (Memory::default(), Settings::default());
+    let (mut memory, settings) = (ScalingHistory::default(), Settings::default());
     let (scale, seen) = (scale(3, "app=web"), busy(3, 500));
     for writes in [1, 0] {
         let decision = Decision::new(&autoscaler, &scale, &seen, &mut memory, &settings, now());
@@ -256,7 +256,7 @@ fn custom_and_external_metrics_are_named_in_events_and_conditions() {
     let events_of = |metric: &Value, answer: Result<MetricsResponse, MetricsError>| {
         let autoscaler = autoscaler(json!({"metrics": [metric]}));
         let seen = ObservedMetrics { answers: vec![answer], ..busy(3, 0) };
-        let mut memory = Memory::default();
+        let mut memory = ScalingHistory::default();
         let decision =
             Decision::new(&autoscaler, &scale(3, "app=web"), &seen, &mut memory, &Settings::default(), now());
         let description = describe_with_status(&decision.conclude(None, &mut memory));
@@ -295,6 +295,7 @@ fn the_generation_is_not_reported() {
     let mut autoscaler = autoscaler(json!({}));
     autoscaler.metadata_mut().set(ObjectMeta::GENERATION, 2);
     let (scale, seen, settings) = (scale(3, "app=web"), busy(3, 500), Settings::default());
-    let mut decision = Decision::new(&autoscaler, &scale, &seen, &mut Memory::default(), &settings, now());
+    let mut decision =
+        Decision::new(&autoscaler, &scale, &seen, &mut ScalingHistory::default(), &settings, now());
     assert_eq!(decision.status().observed_generation(), None);
 }

@@ -19,8 +19,8 @@ use isopod_api::well_known::{ENDPOINT_SLICE_MANAGED_BY, SERVICE_NAME};
 use isopod_rules::traffic::{Activation, Usage};
 use jiff::Timestamp;
 
-use super::{Decision, Memory, MetricsError, MetricsResponse, Rescale, range};
-use crate::meta::{Meta, controller_ref, reference, set_annotation, set_label, until};
+use super::{Decision, MetricsError, MetricsResponse, Rescale, ScalingHistory, range};
+use crate::meta::{controller_ref, reference, set_annotation, set_label, until};
 use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
 
 /// How long nodes have to see the mark and to report, and later to see that the endpoints are gone.
@@ -104,13 +104,13 @@ pub enum Markers {
 }
 
 /// Whether the pods of a workload that was scaled to zero may not be terminating yet.
-pub fn has_just_slept(memory: &Memory, now: Timestamp) -> bool {
+pub fn has_just_slept(memory: &ScalingHistory, now: Timestamp) -> bool {
     memory.slept_at.is_some_and(|at| until(now, at) < DRAIN)
 }
 
 impl Decision {
     /// Sets the markers that apply unless the workload has no traffic.
-    pub(super) fn mark(&mut self, traffic: Option<ObservedTraffic>, memory: &Memory) {
+    pub(super) fn mark(&mut self, traffic: Option<ObservedTraffic>, memory: &ScalingHistory) {
         self.markers = match (traffic, range(self.autoscaler.spec()).min) {
             (Some(_), 0) => Markers::Set(Activation::Awake),
             (Some(_), _) => Markers::Set(Activation::Counted),
@@ -128,7 +128,7 @@ impl Decision {
         change: &mut Rescale,
         traffic: ObservedTraffic,
         draining_since: Option<Timestamp>,
-        memory: &mut Memory,
+        memory: &mut ScalingHistory,
     ) {
         if traffic.is_active
             && change.from == 0

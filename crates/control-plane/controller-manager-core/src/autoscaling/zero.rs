@@ -16,7 +16,7 @@ use isopod_api::view::autoscaling::{
 use isopod_rules::traffic::{SCALED_TO_ZERO, STOPPED_BY_USER};
 
 use super::traffic::BuiltInMetric;
-use super::{Decision, Memory, range};
+use super::{Decision, ScalingHistory, range};
 
 /// Whether the HPA has a metric that exists without pods.
 fn has_metric_without_pods(autoscaler: &HorizontalPodAutoscaler) -> bool {
@@ -61,7 +61,7 @@ fn is_taking_over(autoscaler: &HorizontalPodAutoscaler) -> bool {
 
 impl Decision {
     /// Records that the workload was scaled to `to` replicas.
-    pub(super) fn record_rescale(&mut self, to: i32, memory: &mut Memory) {
+    pub(super) fn record_rescale(&mut self, to: i32, memory: &mut ScalingHistory) {
         memory.is_scaled_to_zero = to == 0 && has_metric_without_pods(&self.autoscaler);
         if to == 0 {
             memory.slept_at = Some(self.now);
@@ -71,7 +71,7 @@ impl Decision {
 
     /// Brings the condition and the memory in line with the replicas at the start of a pass. If a user has scaled the
     /// workload up from zero, their next scaling to zero pauses the HPA.
-    pub(super) fn note_replicas(&mut self, replicas: i32, memory: &mut Memory) {
+    pub(super) fn note_replicas(&mut self, replicas: i32, memory: &mut ScalingHistory) {
         let autoscaler = &self.autoscaler;
         memory.is_scaled_to_zero &= replicas == 0 && !is_stopped(autoscaler);
         if replicas != 0 && (has_condition(autoscaler) || is_stopped(autoscaler)) {
@@ -82,7 +82,7 @@ impl Decision {
     }
 
     /// For a paused HPA. Unlike upstream's, it resumes if only the status update after its own scaling to zero failed.
-    pub(super) fn restore_scaled_to_zero(&mut self, memory: &Memory) {
+    pub(super) fn restore_scaled_to_zero(&mut self, memory: &ScalingHistory) {
         if memory.is_scaled_to_zero || !Gate::HPAScaleToZero.is_on() {
             self.set_scaled_to_zero(memory.is_scaled_to_zero);
         }

@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use jiff::tz::TimeZone;
 
 use crate::job::{condition, finished};
-use crate::meta::{Meta, dependent, plus_seconds, reference, set_annotation, time, until};
+use crate::meta::{dependent, plus_seconds, reference, set_annotation, time, until};
 use crate::plan::{Action, Event, Observation, Plan, Propagation, Step, Tail, Tolerate, Write};
 
 /// Annotation of a Job with the time it was scheduled for.

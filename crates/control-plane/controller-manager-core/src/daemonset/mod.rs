@@ -23,7 +23,7 @@ use jiff::Timestamp;
 use crate::claim::claim;
 use crate::history::REVISION_HASH;
 use crate::labels;
-use crate::meta::{Meta, reference};
+use crate::meta::reference;
 use crate::node_summary::NodeSummary;
 use crate::plan::{Action, Event, Plan, Step};
 use crate::pod_backoff::HeldPods;

@@ -8,8 +8,9 @@ use isopod_api::view::core::{
 };
 
 use crate::history::REVISION_HASH;
-use crate::meta::{Meta, set_label};
+use crate::meta::set_label;
 use crate::pods;
+use isopod_api::kind::ApiObject;
 
 /// Annotation of a set that the API server increments with each change of the template.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";

@@ -12,7 +12,7 @@ use isopod_api::view::core::Pod;
 use crate::claim::Claim;
 use crate::history::{self, REVISION_HASH};
 use crate::labels;
-use crate::meta::{Meta, set_label};
+use crate::meta::set_label;
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
 
 /// The current revision's hash, and its renumbering after a rollback.

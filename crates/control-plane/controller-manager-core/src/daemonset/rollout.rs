@@ -9,7 +9,7 @@ use isopod_api::view::core::Pod;
 
 use super::Pass;
 use crate::int_or_percent::scaled;
-use crate::meta::Meta;
+use isopod_api::kind::ApiObject;
 
 /// The pods of each node that has or should have one.
 type PodsByNode<'a> = BTreeMap<&'a str, &'a [Arc<Pod>]>;

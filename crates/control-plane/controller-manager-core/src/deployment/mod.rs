@@ -22,7 +22,7 @@ use jiff::Timestamp;
 
 use crate::claim::claim;
 use crate::labels;
-use crate::meta::{Meta, reference};
+use crate::meta::reference;
 use crate::plan::{Action, Event, Plan};
 
 pub use revisions::{REVISION, REVISION_HISTORY, replica_set_name};

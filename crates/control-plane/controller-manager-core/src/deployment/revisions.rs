@@ -10,7 +10,7 @@ use jiff::Timestamp;
 
 use super::scaling::{DESIRED, MAX};
 use super::{Pass, conditions, max_surge};
-use crate::meta::{Meta, dependent, reference, set_annotation, set_label};
+use crate::meta::{dependent, reference, set_annotation, set_label};
 use crate::plan::{Action, ApiError, Event, Outcome, Plan, Tail, Tolerate};
 use crate::template::{POD_TEMPLATE_HASH, equal_ignoring_hash, hash};
 

@@ -8,7 +8,7 @@ use isopod_api::view::apps::{Deployment, DeploymentSpec, ReplicaSet, ReplicaSetS
 
 use super::Pass;
 use super::revisions::{NOT_INHERITED, ROLLBACK_TO, revision};
-use crate::meta::{Meta, reference};
+use crate::meta::reference;
 use crate::plan::{Action, Event};
 use crate::template::{POD_TEMPLATE_HASH, equal_ignoring_hash};
 

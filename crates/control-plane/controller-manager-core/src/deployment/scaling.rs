@@ -6,7 +6,7 @@ use isopod_api::view::apps::{Deployment, DeploymentStrategyType, ReplicaSet, Rep
 
 use super::Pass;
 use crate::int_or_percent::scaled;
-use crate::meta::{Meta, reference, set_annotation};
+use crate::meta::{reference, set_annotation};
 use crate::plan::Event;
 
 pub(super) const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";

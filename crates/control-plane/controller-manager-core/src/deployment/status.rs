@@ -11,7 +11,7 @@ use super::conditions::{
     self, AVAILABLE, NEW_SET_AVAILABLE, PROGRESSING, REPLICA_FAILURE, TIMED_OUT, condition,
 };
 use super::{Pass, max_unavailable};
-use crate::meta::{Meta, plus_seconds, until};
+use crate::meta::{plus_seconds, until};
 
 impl Pass {
     fn count(&self) -> DeploymentStatus {

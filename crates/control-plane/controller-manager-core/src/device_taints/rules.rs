@@ -13,7 +13,7 @@ use isopod_rules::devices::claim_names;
 use jiff::Timestamp;
 
 use super::{devices_of, selects, would_evict};
-use crate::meta::{Meta, time, until};
+use crate::meta::{time, until};
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
 use isopod_api::view::resource::{DeviceTaintEffect, DeviceTaintRule, ResourceClaim, ResourceSlice};
 

@@ -11,7 +11,7 @@ use isopod_api::view::core::{Pod, PodCondition};
 use isopod_api::view::policy::PodDisruptionBudget;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, plus_seconds, reference, until};
+use crate::meta::{plus_seconds, reference, until};
 use crate::plan::{Action, Event, Plan, Tolerate};
 use crate::pods;
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::discovery::{Endpoint, EndpointPort, EndpointSlice};
 use isopod_api::view::meta::ObjectMeta;
 use isopod_api::view::{List, View};
 
-use crate::meta::{Meta, dependent, non_empty, set_annotation};
-use crate::plan::{Action, Event, Object, Step, Tail, Target, Tolerate};
+use crate::meta::{dependent, non_empty, set_annotation};
+use crate::plan::{Action, Event, Step, Tail, Target, Tolerate};
 use crate::template::semantically_equal;
 
 /// The maximum number of endpoints in one slice.
@@ -283,7 +283,7 @@ fn count(slice: &EndpointSlice) -> usize {
 
 /// A slice of `owner` without endpoints, whose name the API server completes.
 pub(crate) fn empty_slice(
-    owner: &impl Object,
+    owner: &impl BuiltInKind,
     prefix: &str,
     family: &str,
     metadata: &ObjectMeta,

@@ -20,7 +20,7 @@ use isopod_api::view::{OneOf, View as _};
 use isopod_rules::pod::long_running;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, non_empty, reference, set_annotation};
+use crate::meta::{non_empty, reference, set_annotation};
 use crate::plan::{Event, Observation, Plan};
 use crate::pods;
 use diff::{DesiredEndpoints, Template};

@@ -13,8 +13,8 @@ use isopod_api::view::discovery::{Endpoint, EndpointHints, EndpointSlice, ForZon
 use isopod_rules::node::is_ready;
 
 use super::diff::endpoint_key;
-use crate::meta::Meta;
 use crate::node_summary::NodeSummary;
+use isopod_api::kind::ApiObject;
 
 /// Label with a node's zone.
 pub const ZONE: &str = "topology.kubernetes.io/zone";

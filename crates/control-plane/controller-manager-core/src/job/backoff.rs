@@ -11,7 +11,7 @@ use isopod_api::view::core::Pod;
 use isopod_backoff::Exponential;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, plus_seconds, until};
+use crate::meta::{plus_seconds, until};
 use crate::pods;
 
 /// Delay after the first failure, doubled for each that follows, and its limit.

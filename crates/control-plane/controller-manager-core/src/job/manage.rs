@@ -13,7 +13,7 @@ use super::backoff::{self, Backoff};
 use super::policy::{self, Verdict};
 use super::track::remove_finalizer;
 use super::{COMPLETION_INDEX, FAILURE_COUNT, IGNORED_COUNT, Pass, TRACKING, is_tracked};
-use crate::meta::{Meta, set_annotation, set_label};
+use crate::meta::{set_annotation, set_label};
 use crate::plan::{JobAction, Outcome, Plan, Step};
 use crate::pods;
 

@@ -26,7 +26,7 @@ pub use indexes::Indexes;
 
 use crate::claim::claim;
 use crate::labels;
-use crate::meta::{Meta, plus_seconds, reference, until};
+use crate::meta::{plus_seconds, reference, until};
 use crate::plan::{Event, Guard, JobAction, Observation, Plan, Resource, Target};
 use crate::pods;
 use policy::Verdict;

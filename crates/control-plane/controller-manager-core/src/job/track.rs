@@ -12,7 +12,7 @@ use isopod_api::view::meta::ObjectMeta;
 
 use super::policy::{self, Verdict};
 use super::{Pass, TRACKING, is_tracked, new_condition};
-use crate::meta::{Meta, reference};
+use crate::meta::reference;
 use crate::plan::{Action, Event, Observation, Outcome, PatchKind, Plan, Step, Target, Tolerate};
 use crate::pods;
 

@@ -19,7 +19,7 @@ use isopod_rules::local_volumes::{ClassPath, VolumeRoot};
 use isopod_rules::messages::PATH_UNAVAILABLE;
 use sha2::{Digest, Sha256};
 
-use crate::meta::{Meta, reference};
+use crate::meta::reference;
 use crate::plan::{Action, Event, PatchKind, Plan, Step, Target, Tolerate};
 
 /// The namespace of the CSIStorageCapacities.

@@ -7,8 +7,8 @@ use isopod_api::json;
 use isopod_api::view::core::{PersistentVolume, PersistentVolumePhase, PersistentVolumeReclaimPolicy};
 use isopod_rules::local_volumes::is_built_in;
 
-use crate::meta::Meta;
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
+use isopod_api::kind::ApiObject;
 
 /// Keeps a PV until its storage is deleted.
 pub const FINALIZER: &str = "external-provisioner.volume.kubernetes.io/finalizer";

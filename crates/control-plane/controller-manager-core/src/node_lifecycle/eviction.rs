@@ -15,7 +15,7 @@ use isopod_rules::taints::tolerates;
 use jiff::Timestamp;
 
 use super::taints;
-use crate::meta::{Meta, plus_seconds, reference, until};
+use crate::meta::{plus_seconds, reference, until};
 use crate::plan::{Action, Event, PatchKind, Plan, Target, Tolerate};
 use crate::pods;
 

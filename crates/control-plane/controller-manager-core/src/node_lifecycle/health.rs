@@ -15,7 +15,7 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::taints::{self, NOT_READY, UNREACHABLE};
 use super::zones::{Limiter, ZoneState, state};
-use crate::meta::{Meta, reference};
+use crate::meta::reference;
 use crate::node_summary::{NodeSummary, heartbeat};
 use crate::plan::{Action, Event, Observation, Outcome, Plan, Step};
 use conditions::{mark_unready, unknown};

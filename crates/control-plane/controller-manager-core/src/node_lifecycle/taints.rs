@@ -8,8 +8,8 @@ use isopod_api::view::core::{Node, Taint, TaintEffect};
 use isopod_rules::node::{condition_status, is_ready};
 use jiff::Timestamp;
 
-use crate::meta::Meta;
 use crate::plan::{Action, PatchKind, Plan, Target, Tolerate};
+use isopod_api::kind::ApiObject;
 
 /// The taint key for a node that reports it is not ready.
 pub const NOT_READY: &str = "node.kubernetes.io/not-ready";

@@ -7,9 +7,9 @@ use isopod_api::view::autoscaling::{Scale, ScaleSpec};
 use isopod_api::view::core::ObjectReference;
 use isopod_api::view::meta::ObjectMeta;
 
-use super::Object;
 use super::write::{Body, PatchKind, Propagation, Target, Write};
 use crate::meta::non_empty;
+use isopod_api::kind::BuiltInKind;
 
 /// The suffix of an event message, which is known only after the action has run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
@@ -157,15 +157,15 @@ impl Action {
         if error.is_conflict() || self.unreported.accepts(error) { &[] } else { &self.on_err }
     }
     /// Creates a typed object; the namespace comes from its metadata.
-    pub fn create<K: Object>(object: &K) -> Self {
+    pub fn create<K: BuiltInKind>(object: &K) -> Self {
         Self::new(Write::Create { target: Target::of(object), body: Body::of(object) })
     }
     /// Replaces a typed object.
-    pub fn update<K: Object>(object: &K) -> Self {
+    pub fn update<K: BuiltInKind>(object: &K) -> Self {
         Self::new(Write::Update { target: Target::of(object), subresource: None, body: Body::of(object) })
     }
     /// Replaces a typed object's status.
-    pub fn update_status<K: Object>(object: &K) -> Self {
+    pub fn update_status<K: BuiltInKind>(object: &K) -> Self {
         Self::new(Write::Update {
             target: Target::of(object),
             subresource: Some("status"),
@@ -182,7 +182,7 @@ impl Action {
         Self::new(Write::Update { target, subresource: Some("scale"), body })
     }
     /// Replaces another subresource of a typed object.
-    pub fn update_subresource<K: Object>(object: &K, subresource: &'static str) -> Self {
+    pub fn update_subresource<K: BuiltInKind>(object: &K, subresource: &'static str) -> Self {
         Self::new(Write::Update {
             target: Target::of(object),
             subresource: Some(subresource),
@@ -198,7 +198,7 @@ impl Action {
         Self::new(Write::Patch { target, subresource: Some("status"), kind, body: Body::of_value(&body) })
     }
     /// Deletes a typed object, with its UID as a precondition.
-    pub fn delete<K: Object>(object: &K) -> Self {
+    pub fn delete<K: BuiltInKind>(object: &K) -> Self {
         Self::delete_at(Target::of(object), non_empty(object.uid()))
     }
     /// Deletes the target, with `uid` as a precondition if given.

@@ -2,8 +2,8 @@
 
 use isopod_api::Value;
 
-use super::Object;
 use crate::meta::non_empty;
+use isopod_api::kind::BuiltInKind;
 
 /// A resource as the URL names it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -18,7 +18,7 @@ pub struct Resource {
 
 impl Resource {
     /// The resource of a typed kind.
-    pub fn of<K: Object>() -> Self {
+    pub fn of<K: BuiltInKind>() -> Self {
         Self { group: K::GROUP.to_owned(), version: K::VERSION.to_owned(), plural: K::PLURAL.to_owned() }
     }
 }
@@ -36,7 +36,7 @@ pub struct Target {
 
 impl Target {
     /// The target that identifies a typed object.
-    pub fn of<K: Object>(object: &K) -> Self {
+    pub fn of<K: BuiltInKind>(object: &K) -> Self {
         Self {
             resource: Resource::of::<K>(),
             namespace: non_empty(object.namespace()),
@@ -78,7 +78,7 @@ impl Body {
     }
 
     /// The body of an object, with its `apiVersion` and `kind`.
-    pub(super) fn of<K: Object>(object: &K) -> Self {
+    pub(super) fn of<K: BuiltInKind>(object: &K) -> Self {
         let mut object = object.clone();
         object.complete_type();
         Self::of_value(object.json())

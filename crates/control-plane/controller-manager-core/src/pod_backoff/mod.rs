@@ -14,16 +14,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::Value;
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::resource_list::ResourceList;
 use isopod_api::view::core::{Node, Pod, PodCondition, PodPhase};
-use isopod_api::view::{Amount, Dict};
+use isopod_api::view::{QuantityString, StringMap};
 use isopod_backoff::Exponential;
 use isopod_rules::messages::controllers::{BACK_OFF, POD_ENDED};
 use jiff::Timestamp;
 
-use crate::meta::{Meta, plus_seconds, reference, until};
-use crate::plan::{Event, Object, Plan, Step};
+use crate::meta::{plus_seconds, reference, until};
+use crate::plan::{Event, Plan, Step};
 use crate::pods;
 
 /// Rounds of replacements without a delay, since a kubelet may reject a pod because it lost a race.
@@ -98,7 +98,7 @@ struct Spec {
 }
 
 impl Spec {
-    fn of<O: Object>(owner: &O) -> Self {
+    fn of<O: BuiltInKind>(owner: &O) -> Self {
         let fields = owner.json()["spec"].clone();
         Self { uid: owner.uid().to_owned(), generation: owner.generation(), fields }
     }
@@ -237,7 +237,7 @@ impl PodBackoff {
 
     /// Starts the rounds that are due, and holds the other failed pods. A change of the owner's spec ends the back-off,
     /// unless it only lowers the replicas.
-    pub fn decide<O: Object>(&mut self, owner: &O, pods: &[Arc<Pod>], now: Timestamp) -> Decision {
+    pub fn decide<O: BuiltInKind>(&mut self, owner: &O, pods: &[Arc<Pod>], now: Timestamp) -> Decision {
         let spec = Spec::of(owner);
         let own = || pods.iter().map(Arc::as_ref).filter(|pod| pod.controlled_by(owner.uid()));
         match self.spec.take() {
@@ -305,7 +305,7 @@ pub(crate) fn is_rejected(pod: &Pod) -> bool {
 
 /// Whether a kubelet has lowered what it allocates to a pod. A lower request in the spec frees nothing until then.
 fn has_shrunk(old: &Pod, new: &Pod) -> bool {
-    fn allocations(pod: &Pod) -> impl Iterator<Item = &Dict<Amount>> {
+    fn allocations(pod: &Pod) -> impl Iterator<Item = &StringMap<QuantityString>> {
         let containers =
             pod.status().container_statuses().iter().chain(pod.status().init_container_statuses());
         std::iter::once(pod.status().allocated_resources())

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use isopod_api::view::core::Pod;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, key};
+use crate::meta::key;
 use crate::pods;
+use isopod_api::kind::ApiObject;
 
 /// The order in which finished pods are deleted: evicted ones first, then the oldest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,7 +36,7 @@ impl Candidates {
             let rank = Rank { is_not_evicted: reason != "Evicted", created: pod.created() };
             self.finished.insert(key.clone(), rank);
         }
-        if new.is_some_and(Meta::deleting) {
+        if new.is_some_and(ApiObject::deleting) {
             self.terminating.insert(key);
         }
         let [was, is] = [old, new].map(|pod| pod.map_or("", pods::node));

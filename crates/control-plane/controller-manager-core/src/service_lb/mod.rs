@@ -32,7 +32,7 @@ use isopod_rules::messages::controllers::PORT_OF_SERVICE;
 use isopod_rules::node::is_ready;
 use jiff::Timestamp;
 
-use crate::meta::{Meta, key, reference};
+use crate::meta::{key, reference};
 use crate::plan::{Action, Event, PatchKind, Plan, Tail, Target, Tolerate};
 use ownership::{Origin, Ownership};
 pub use pool::{Assignment, History, Pool, Probes, Step};

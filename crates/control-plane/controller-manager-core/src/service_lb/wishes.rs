@@ -10,7 +10,7 @@ use isopod_api::view::core::Service;
 use isopod_rules::load_balancer::{FIXED_ADDRESSES, is_local};
 
 use super::ports;
-use crate::meta::{Meta, key};
+use crate::meta::key;
 
 /// Services with the same value may share an address.
 const SHARING_KEY: [&str; 2] = ["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];

@@ -29,7 +29,7 @@ use jiff::Timestamp;
 use crate::claim::claim;
 use crate::history::{self, REVISION_HASH};
 use crate::labels;
-use crate::meta::{Meta, reference};
+use crate::meta::reference;
 use crate::plan::{Action, ApiError, Event, Plan, Step, Tail};
 use crate::pod_backoff::HeldPods;
 use crate::pods;

@@ -1,7 +1,6 @@
 //! The pods and claims of a StatefulSet: names, identity, storage.
 
-use isopod_api::kind::ApiObject;
-use isopod_api::kind::BuiltInKind;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::View;
 use isopod_api::view::apps::StatefulSet;
 use isopod_api::view::core::{
@@ -10,7 +9,7 @@ use isopod_api::view::core::{
 use isopod_api::view::meta::ObjectMeta;
 
 use crate::history::REVISION_HASH;
-use crate::meta::{Meta, set_label};
+use crate::meta::set_label;
 use crate::pods;
 
 /// Label with the pod's own name.

@@ -10,7 +10,7 @@ use isopod_api::view::meta::ObjectMeta;
 
 use super::pod::revision_of;
 use crate::history;
-use crate::meta::{Meta, set_label};
+use crate::meta::set_label;
 use crate::plan::{Action, Plan};
 
 /// Label of revisions with their hash.

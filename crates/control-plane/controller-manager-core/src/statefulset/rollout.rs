@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use isopod_api::kind::ApiObject as _;
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::apps::StatefulSetStatus;
 use isopod_api::view::core::Pod;
@@ -10,7 +10,6 @@ use isopod_api::view::core::Pod;
 use super::Pass;
 use super::pod::revision_of;
 use crate::int_or_percent::scaled;
-use crate::meta::Meta as _;
 use crate::plan::{Action, Plan, Write};
 
 impl Pass<'_> {

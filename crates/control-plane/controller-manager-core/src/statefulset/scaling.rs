@@ -4,7 +4,6 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Pod, PodPhase};
 
 use super::{Pass, pod};
-use crate::meta::Meta;
 use crate::plan::{Action, Event, Plan, Step, Tail, Tolerate};
 use crate::pod_backoff::HeldPods;
 use crate::pods;

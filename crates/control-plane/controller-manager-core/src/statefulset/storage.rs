@@ -13,8 +13,8 @@ use isopod_api::view::core::{PersistentVolumeClaim, Pod};
 use isopod_api::view::meta::{ObjectMeta, OwnerReference};
 
 use super::{Pass, pod};
-use crate::meta::{Meta, alive, controller_ref, reference};
-use crate::plan::{Action, Event, Object, Tail, Tolerate};
+use crate::meta::{alive, controller_ref, reference};
+use crate::plan::{Action, Event, Tail, Tolerate};
 
 /// Names of the claims that pods of the set may use; what the caller looks up for the view.
 pub fn claim_names(set: &StatefulSet, pods: &[Arc<Pod>]) -> BTreeSet<String> {
@@ -47,12 +47,12 @@ fn retention(set: &StatefulSet) -> (bool, bool) {
 }
 
 /// Whether the reference has the object's kind and name, whatever its UID.
-fn names<K: Object>(owner: &OwnerReference, object: &K) -> bool {
+fn names<K: BuiltInKind>(owner: &OwnerReference, object: &K) -> bool {
     owner.api_version() == K::GROUP_VERSION && owner.kind() == K::KIND_NAME && owner.name() == object.name()
 }
 
 /// Whether the claim refers to an earlier object of the same name.
-fn has_stale_owner<K: Object>(claim: &PersistentVolumeClaim, object: &K) -> bool {
+fn has_stale_owner<K: BuiltInKind>(claim: &PersistentVolumeClaim, object: &K) -> bool {
     claim.owners().iter().any(|owner| names(owner, object) && owner.uid() != object.uid())
 }
 

@@ -18,7 +18,7 @@ use isopod_api::view::meta::{Condition, ObjectMeta};
 use isopod_api::{Value, json};
 use jiff::Timestamp;
 
-use crate::meta::{Meta, non_empty, plus_seconds};
+use crate::meta::{non_empty, plus_seconds};
 use crate::plan::{Action, ApiError, PatchKind, Plan, Resource, Target};
 use isopod_api::view::storagemigration::{StorageVersionMigration, StorageVersionMigrationStatus};
 

@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::keys::{EXCLUDE_FROM_BACKUP, IGNORE_FS_GROUP, INGRESS_CONTROLLER, INGRESS_NODE};
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::core::{
     IPFamily, Node, PersistentVolume, PersistentVolumeClaim, Pod, Service, ServiceType,
 };
 use isopod_api::view::networking::{Ingress, IngressClass, NetworkPolicy};
 
 use crate::local_volumes::is_asked;
-use crate::meta::{Meta, reference};
-use crate::plan::{Event, Object};
+use crate::meta::reference;
+use crate::plan::Event;
 pub use pending::Pending;
 
 /// Long enough for `kubectl apply` to create the other objects of a manifest.
@@ -41,11 +41,11 @@ impl From<Event> for Finding {
     }
 }
 
-fn on(object: &impl Object, reason: &'static str, message: impl Into<String>) -> Finding {
+fn on(object: &impl BuiltInKind, reason: &'static str, message: impl Into<String>) -> Finding {
     Event::warning(reference(object), reason, message).into()
 }
 
-fn not_boolean(object: &impl Object, key: &str) -> Option<Finding> {
+fn not_boolean(object: &impl BuiltInKind, key: &str) -> Option<Finding> {
     let value = object.annotations().get(key).filter(|value| !["true", "false"].contains(value))?;
     let text = format!(
         "Annotation {key} has no effect: its value must be \"true\" or \"false\", not \"{value:.20}\""

@@ -14,7 +14,7 @@ use isopod_rules::classes::{class_of, default_class};
 use isopod_rules::volumes::{SELECTED_NODE, choose, is_reserved_for, mismatch, waits_for_pod};
 
 use super::{IN_TREE, PROVISIONER, PROVISIONER_BETA, event_plan, has, write};
-use crate::meta::{Meta, set_annotation};
+use crate::meta::set_annotation;
 use crate::plan::{Action, Plan};
 use crate::pods;
 

@@ -16,7 +16,7 @@ use isopod_api::view::core::{
 
 use super::volume::{can_be_recycled, claim_is_gone, policy, set_phase, unbind};
 use super::{event_plan, phase_of, write};
-use crate::meta::{Meta, reference, set_annotation};
+use crate::meta::{reference, set_annotation};
 use crate::plan::{Action, Event, Outcome, Plan, Tail};
 use crate::pods;
 

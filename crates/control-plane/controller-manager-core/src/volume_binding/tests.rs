@@ -85,7 +85,7 @@ impl World {
     }
 }
 
-fn replace<T: Object>(all: &mut [Arc<T>], name: &str, value: Value) {
+fn replace<T: BuiltInKind>(all: &mut [Arc<T>], name: &str, value: Value) {
     let at = all.iter().position(|object| object.name() == name).unwrap();
     all[at] = object(value);
 }
@@ -221,7 +221,7 @@ fn a_claim_is_not_bound_to_a_volume_that_is_being_deleted() {
     assert_eq!(describe(&plan), format!("event VolumeMismatch {want}\nrequeue 15s\n"));
 }
 
-fn annotated<T: Object>(object: &Arc<T>, name: &str, value: &str) -> Arc<T> {
+fn annotated<T: BuiltInKind>(object: &Arc<T>, name: &str, value: &str) -> Arc<T> {
     let mut object = T::clone(object);
     set_annotation(object.meta_mut(), name, value);
     Arc::new(object)

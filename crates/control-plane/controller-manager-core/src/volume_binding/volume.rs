@@ -14,7 +14,7 @@ use isopod_api::view::{OneOf, View};
 use super::{
     BY_CONTROLLER, IN_TREE, MIGRATED_TO, PROVISIONED_BY, event_plan, hand_over, has, phase_of, write,
 };
-use crate::meta::{Meta, non_empty, reference};
+use crate::meta::{non_empty, reference};
 use crate::plan::{Action, Event, Guard, Plan, Resource, Target};
 
 /// The finalizer with which upstream's controller manager keeps a PV until an in-tree plugin has deleted its storage.

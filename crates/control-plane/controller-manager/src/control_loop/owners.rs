@@ -2,10 +2,9 @@
 
 use std::collections::HashMap;
 
+use isopod_api::kind::BuiltInKind;
 use isopod_api::object::split_api_version;
 use isopod_client::{Change, Expectations, ObjectKey};
-use isopod_controller_manager_core::meta::Meta;
-use isopod_controller_manager_core::plan::Object;
 use parking_lot::Mutex;
 
 /// The UID of the owner for which each key awaits creations, since an owner's name can be used again.
@@ -15,7 +14,7 @@ pub(super) type Creators = Mutex<HashMap<ObjectKey, String>>;
 pub(super) type Deleters = Mutex<HashMap<String, ObjectKey>>;
 
 /// The key of the controlling owner, if that is of kind `O`.
-pub(crate) fn owner_key<O: Object, K: Object>(object: &K) -> Option<ObjectKey> {
+pub(crate) fn owner_key<O: BuiltInKind, K: BuiltInKind>(object: &K) -> Option<ObjectKey> {
     let owner = object.controller()?;
     let (group, _) = split_api_version(owner.api_version());
     (owner.kind() == O::KIND_NAME && group == O::GROUP)
@@ -24,7 +23,7 @@ pub(crate) fn owner_key<O: Object, K: Object>(object: &K) -> Option<ObjectKey> {
 
 /// Counts a change towards the expectations of the owner of kind `O`. After a relist, an update may stand for a
 /// deletion and the creation of another object with the same name.
-pub(super) fn observe<O: Object, K: Object>(
+pub(super) fn observe<O: BuiltInKind, K: BuiltInKind>(
     expectations: &Expectations<ObjectKey>,
     creators: &Creators,
     change: &Change<K>,
@@ -54,7 +53,7 @@ pub(super) fn observe<O: Object, K: Object>(
 }
 
 /// Counts a deletion for the key that requested it, whoever owns the object, and returns that key.
-pub(super) fn observe_deletion<K: Object>(
+pub(super) fn observe_deletion<K: BuiltInKind>(
     expectations: &Expectations<ObjectKey>,
     deleters: &Deleters,
     change: &Change<K>,

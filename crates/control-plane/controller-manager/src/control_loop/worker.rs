@@ -10,7 +10,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use isopod_api::Value;
 use isopod_backoff::Exponential;
-use isopod_client::{Expectations, ObjectKey, TimeSlice, WorkQueue};
+use isopod_client::{Client, Expectations, ObjectKey, TimeSlice, WorkQueue};
 use isopod_controller_manager_core::plan::{ApiError, Plan, Resource, Write};
 use parking_lot::Mutex;
 use tracing::{debug, error};
@@ -54,7 +54,7 @@ pub(super) enum Work {
 }
 
 type Reconcile = dyn Fn(&ObjectKey, bool) -> Plan + Send + Sync;
-type Read = dyn Fn(ObjectKey, bool, kube::Client) -> BoxFuture<'static, Result<Plan, ApiError>> + Send + Sync;
+type Read = dyn Fn(ObjectKey, bool, Client) -> BoxFuture<'static, Result<Plan, ApiError>> + Send + Sync;
 type Perform = dyn Fn(ObjectKey, Arc<Executor>) -> BoxFuture<'static, SyncResult> + Send + Sync;
 
 /// What the workers of one loop share.
@@ -322,7 +322,7 @@ mod tests {
             failures: Mutex::default(),
             unsettled: Mutex::default(),
             overruled: Overruled::default(),
-            executor: Arc::new(Executor::new(kube::Client::new(service, "d"), "test")),
+            executor: Arc::new(Executor::new(Client::new(service, "d"), "test")),
             work,
         }
     }

@@ -9,9 +9,8 @@ use isopod_api::view::core::{Node, PersistentVolume, PersistentVolumeClaim, Pod}
 use isopod_api::view::storage::{CSIDriver, VolumeAttachment};
 use isopod_client::{Change, ObjectKey, Store, WorkQueue};
 use isopod_controller_manager_core::attach_detach::{
-    Memory, View, Volume, attached, needs_volumes, reconcile,
+    AttachmentHistory, View, Volume, attached, needs_volumes, reconcile,
 };
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Write;
 use isopod_controller_manager_core::pods;
 use isopod_controller_manager_core::storage_protection::claims_of;
@@ -172,7 +171,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         drivers: drivers.store(),
         attachments: attachments.store(),
     };
-    let memory: Arc<Mutex<Memory>> = Arc::default();
+    let memory: Arc<Mutex<AttachmentHistory>> = Arc::default();
 
     let mut control = ControlLoop::new(context, "attachdetach", "attachdetach-controller");
     follow_pods(&mut control, context);

@@ -6,7 +6,6 @@ use isopod_api::view::rbac::ClusterRole;
 use isopod_api::{Value, json};
 use isopod_apiserver_core::rbac::aggregate::aggregated_rules;
 use isopod_client::ObjectKey;
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Action, PatchKind, Plan, Target};
 
 use crate::context::Context;

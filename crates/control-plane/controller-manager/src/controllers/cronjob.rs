@@ -6,7 +6,6 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::batch::{CronJob, Job};
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_controller_manager_core::cronjob::{delay_after_update, reconcile};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{ApiError, Plan};
 use jiff::tz::TimeZone;
 
@@ -46,7 +45,7 @@ fn zone(cron: &CronJob) -> Option<TimeZone> {
 async fn add_uncached(
     cron: &CronJob,
     jobs: &mut Vec<Arc<Job>>,
-    client: &kube::Client,
+    client: &isopod_client::Client,
 ) -> Result<(), ApiError> {
     for entry in cron.status().active().iter().filter(|entry| !entry.name().is_empty()) {
         let is_entry = |job: &Job| entry.uid() == job.uid();

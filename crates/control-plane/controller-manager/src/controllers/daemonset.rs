@@ -5,7 +5,6 @@ use isopod_api::view::apps::{ControllerRevision, DaemonSet};
 use isopod_api::view::core::{Node, Pod};
 use isopod_client::Change;
 use isopod_controller_manager_core::daemonset::{View, reconcile, slot_of};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 
 use super::revisions::confirm;

@@ -8,7 +8,6 @@ use isopod_api::view::core::Pod;
 use isopod_client::Change;
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_controller_manager_core::deployment::{View, reconcile, replica_set_name};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::pods::is_terminal;
 

@@ -5,7 +5,6 @@ use isopod_api::view::core::Pod;
 use isopod_api::view::resource::{ResourceClaim, ResourceClaimTemplate};
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
 use isopod_client::{Change, Informer, ObjectKey};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::resource_claim::ClaimLookup;
 use isopod_controller_manager_core::{pods as podview, resource_claim};

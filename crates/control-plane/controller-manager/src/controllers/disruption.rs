@@ -6,18 +6,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::object::split_api_version;
 use isopod_api::selector::LabelSelector;
 use isopod_api::view::apps::{Deployment, ReplicaSet, StatefulSet};
 use isopod_api::view::core::{Pod, ReplicationController};
 use isopod_api::view::meta::OwnerReference;
 use isopod_api::view::policy::PodDisruptionBudget;
-use isopod_client::{Change, Informer, ObjectKey, Store};
+use isopod_client::{Change, Client, Informer, ObjectKey, Store};
 use isopod_controller_manager_core::disruption::{
     ScaleError, Workload, check_pod, needs_workloads, reconcile, stale_at,
 };
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Plan, Target};
 use isopod_controller_manager_core::pods as podview;
 
@@ -44,7 +43,7 @@ fn group(owner: &OwnerReference) -> &str {
 }
 
 /// The object that the reference names, if the cache has it with that UID.
-fn resolve<K: Meta>(store: &Store<K>, namespace: &str, owner: &OwnerReference) -> Option<Arc<K>> {
+fn resolve<K: BuiltInKind>(store: &Store<K>, namespace: &str, owner: &OwnerReference) -> Option<Arc<K>> {
     store.find(namespace, owner.name()).filter(|found| found.uid() == owner.uid())
 }
 
@@ -61,7 +60,7 @@ impl Finder {
     async fn workloads(
         &self,
         pods: &[Arc<Pod>],
-        client: &kube::Client,
+        client: &Client,
     ) -> Result<(BTreeMap<String, Workload>, bool), ScaleError> {
         let (mut found, mut any_live) = (BTreeMap::new(), false);
         let mut failures = BTreeMap::<&str, ScaleError>::new();
@@ -113,12 +112,7 @@ impl Finder {
         Some(Workload { uid, replicas: replicas.unwrap_or(1) })
     }
 
-    async fn live(
-        &self,
-        pod: &Pod,
-        owner: &OwnerReference,
-        client: &kube::Client,
-    ) -> Result<Workload, ScaleError> {
+    async fn live(&self, pod: &Pod, owner: &OwnerReference, client: &Client) -> Result<Workload, ScaleError> {
         let served = self.mapper.find(client, group(owner), owner.kind()).await.map_err(request::error)?;
         let served = served.ok_or_else(|| ScaleError::UnknownKind {
             kind: owner.kind().to_owned(),
@@ -149,7 +143,7 @@ impl Finder {
 
 /// Scaling, orphaning, adopting or deleting a workload changes the expected pod count of its PDBs, even if no pod
 /// changes.
-fn on_resize<K: Meta>(
+fn on_resize<K: BuiltInKind>(
     control: &mut ControlLoop,
     workloads: &Informer<K>,
     budgets: Store<PodDisruptionBudget>,

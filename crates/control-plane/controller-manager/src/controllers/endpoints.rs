@@ -10,7 +10,6 @@ use isopod_api::view::discovery::EndpointSlice;
 use isopod_client::{Change, Informer, ObjectKey, Store};
 use isopod_controller_manager_core::endpointslice::zones::{self, ZONE};
 use isopod_controller_manager_core::endpointslice::{self, MANAGED_BY, SERVICE_NAME, View, selector};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::{endpoints, endpointslice_mirroring as mirroring, pods as podview};
 use parking_lot::Mutex;

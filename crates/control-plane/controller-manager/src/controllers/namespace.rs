@@ -11,7 +11,6 @@ use isopod_api::view::core::{Namespace, Pod};
 use isopod_api::view::meta::ObjectMeta;
 use isopod_backoff::Exponential;
 use isopod_client::{Change, ObjectKey};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::namespace::{
     Report, conclude, delete_content, estimate_seconds, has_stopped, holder_of_pods, is_finalized,
     is_held_by_job, mark_terminating, order, wants_work,
@@ -230,7 +229,7 @@ mod tests {
             let response = http::Response::new(kube::client::Body::from(b"{}".to_vec()));
             std::future::ready(Ok::<_, std::convert::Infallible>(response))
         });
-        let executor = Executor::new(kube::Client::new(server, "default"), "namespace-controller");
+        let executor = Executor::new(isopod_client::Client::new(server, "default"), "namespace-controller");
         let served = ServedResource {
             resource: Resource {
                 group: "example.com".into(),

@@ -35,6 +35,8 @@ const LEASES: &str = "kube-node-lease";
 const NODES_IN_FLIGHT: usize = 16;
 /// A typical number, to estimate the work of a pass.
 const PODS_PER_NODE: usize = 30;
+/// Checking this many healthy nodes takes as long as decoding a pod.
+const HEALTHY_NODES_PER_POD: usize = 5;
 
 fn allocator(config: &Config) -> Allocator {
     let clusters: Vec<(Range, u8)> = config
@@ -198,7 +200,8 @@ async fn monitor(
             let on_node = |name: &str| pods.by_index(BY_NODE, name);
             let (summaries, sources) =
                 (summaries.list(), Sources { node: &node, renewed: &renewed, pods: &on_node });
-            let objects = state.troubled(&summaries, context.now()) * PODS_PER_NODE;
+            let objects = state.troubled(&summaries, context.now()) * PODS_PER_NODE
+                + summaries.len() / HEALTHY_NODES_PER_POD;
             isopod_files::blocking::pass(objects, || state.pass(&summaries, &sources, context.now()))
         };
         gauges.set(state.zones());

@@ -1,10 +1,10 @@
 //! ReplicaSets and ReplicationControllers.
 
+use isopod_api::kind::ApiObject;
 use isopod_api::view::apps::ReplicaSet;
 use isopod_api::view::core::{Pod, ReplicationController};
 use isopod_client::Informer;
 use isopod_client::store::{BY_CONTROLLER_UID, controller_uid};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::replicaset::{Replicated, View, reconcile, slot_of};
 

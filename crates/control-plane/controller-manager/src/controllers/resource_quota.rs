@@ -9,14 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use isopod_api::kind::ApiObject;
+use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::View;
 use isopod_api::view::core::{PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service};
 use isopod_api::view::resource::{DeviceClass, ResourceClaim};
 use isopod_api::{Value, json};
 use isopod_apiserver_core::quota::{self, Devices, Evaluator, RESOURCE_CLAIMS};
 use isopod_client::{Change, Informer, ObjectKey, Scope, Store, WorkQueue};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Action, Plan, Target};
 use isopod_controller_manager_core::pods as podview;
 use isopod_rules::pod::condition;
@@ -121,7 +120,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 }
 
 /// Queues the quotas that a change of an object makes inexact.
-fn wake<K: Meta>(
+fn wake<K: BuiltInKind>(
     queue: &WorkQueue<ObjectKey>,
     quotas: &Store<ResourceQuota>,
     resource: (&str, &str),

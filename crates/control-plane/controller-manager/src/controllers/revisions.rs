@@ -17,7 +17,7 @@ const RECHECK: Duration = Duration::from_secs(1);
 
 /// The plan that `decide` makes from the cached revisions or, if that would create one, from the live revisions.
 pub(super) async fn confirm(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     namespace: &str,
     selector: &LabelSelector,
     cached: Vec<Arc<ControllerRevision>>,
@@ -42,7 +42,7 @@ fn creates_revision(plan: &Plan) -> bool {
 
 /// Lists the revisions of a namespace that have the selector's `matchLabels`, whoever controls them.
 async fn list(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     namespace: &str,
     selector: &LabelSelector,
 ) -> Result<Vec<Arc<ControllerRevision>>, ApiError> {

@@ -3,7 +3,6 @@
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::networking::{IPAddress, ServiceCIDR};
 use isopod_client::{ObjectKey, Scope, WorkQueue};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::service_cidr::{CONTROLLER, allocated_address, reconcile};
 use kube::core::{ApiResource, GroupVersionKind};

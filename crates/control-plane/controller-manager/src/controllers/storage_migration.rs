@@ -8,7 +8,7 @@ use isopod_api::Value;
 use isopod_api::kind::ApiObject;
 use isopod_api::release::Gate;
 use isopod_api::view::storagemigration::StorageVersionMigration;
-use isopod_client::{ObjectKey, Store};
+use isopod_client::{Client, ObjectKey, Store};
 use isopod_controller_manager_core::plan::{ApiError, Plan, Write};
 use isopod_controller_manager_core::storage_migration::{self as logic, Progress, Stage};
 
@@ -61,7 +61,7 @@ struct Migrator {
 }
 
 impl Migrator {
-    async fn pass(&self, key: &ObjectKey, client: &kube::Client) -> Result<Plan, ApiError> {
+    async fn pass(&self, key: &ObjectKey, client: &Client) -> Result<Plan, ApiError> {
         let all = self.migrations.by_index(BY_RESOURCE, key.as_str());
         let Some((stage, migration)) = logic::next(&all) else { return Ok(Plan::nothing()) };
         let (group, plural) = (key.namespace(), key.name());
@@ -90,7 +90,7 @@ impl Migrator {
         &self,
         migration: &StorageVersionMigration,
         served: &ServedResource,
-        client: &kube::Client,
+        client: &Client,
     ) -> Result<Plan, ApiError> {
         let mut progress = Progress::new(migration, served.resource.clone(), served.kind.clone());
         let mut token: Option<String> = None;
@@ -123,12 +123,12 @@ impl Migrator {
 }
 
 /// Sends a write, and returns its error.
-async fn send(client: &kube::Client, write: &Write) -> Option<ApiError> {
+async fn send(client: &Client, write: &Write) -> Option<ApiError> {
     request::send(client, write).await.err()
 }
 
 /// The CRD of a resource, if it has one.
-async fn definition(client: &kube::Client, group: &str, plural: &str) -> Result<Option<Value>, ApiError> {
+async fn definition(client: &Client, group: &str, plural: &str) -> Result<Option<Value>, ApiError> {
     if group.is_empty() {
         return Ok(None);
     }

@@ -8,8 +8,7 @@ use isopod_api::kind::ApiObject;
 use isopod_api::release::Gate;
 use isopod_api::view::core::{PersistentVolume, PersistentVolumeClaim, Pod};
 use isopod_api::view::storage::VolumeAttributesClass;
-use isopod_client::{Change, Clock, Informer, ObjectKey, Store, WorkQueue};
-use isopod_controller_manager_core::meta::Meta;
+use isopod_client::{Change, Client, Clock, Informer, ObjectKey, Store, WorkQueue};
 use isopod_controller_manager_core::plan::{ApiError, Plan};
 use isopod_controller_manager_core::storage_protection::{
     self as protection, claims_of, classes_of, is_bound, is_shut_down, is_terminated, uses,
@@ -93,7 +92,7 @@ struct ClaimUsers {
 }
 
 impl ClaimUsers {
-    async fn reconcile(&self, key: &ObjectKey, client: &kube::Client) -> Result<Plan, ApiError> {
+    async fn reconcile(&self, key: &ObjectKey, client: &Client) -> Result<Plan, ApiError> {
         let Some(claim) = self.claims.get(key) else { return Ok(Plan::nothing()) };
         let users = self.pods.by_index(BY_CLAIM, key.as_str());
         let in_use = users.iter().any(|pod| uses(pod, &claim));
@@ -108,11 +107,7 @@ impl ClaimUsers {
         Ok(plan)
     }
 
-    async fn is_unused(
-        &self,
-        claim: &PersistentVolumeClaim,
-        client: &kube::Client,
-    ) -> Result<bool, ApiError> {
+    async fn is_unused(&self, claim: &PersistentVolumeClaim, client: &Client) -> Result<bool, ApiError> {
         if self.unused.lock().remove(claim.uid()) {
             return Ok(true);
         }

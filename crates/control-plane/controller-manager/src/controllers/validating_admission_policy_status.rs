@@ -11,7 +11,7 @@ use isopod_api::view::admissionregistration::ValidatingAdmissionPolicy;
 use isopod_apiserver_core::admission::policy::described;
 use isopod_apiserver_core::admission::policy::typecheck::{KINDS_MAX, MatchedKind, resources, warnings};
 use isopod_cel::Type;
-use isopod_client::Change;
+use isopod_client::{Change, Client};
 use isopod_controller_manager_core::plan::ApiError;
 use isopod_controller_manager_core::validating_admission_policy_status::{is_due, reconcile};
 
@@ -52,7 +52,7 @@ async fn check(policy: &ValidatingAdmissionPolicy, executor: &Executor) -> SyncR
 
 async fn find(
     policy: &ValidatingAdmissionPolicy,
-    client: &kube::Client,
+    client: &Client,
 ) -> Result<Vec<(String, String)>, ApiError> {
     let (mut documents, mut kinds) = (Documents { client, known: Vec::new() }, Vec::new());
     for (group, version, plural) in resources(policy.json()) {
@@ -85,7 +85,7 @@ async fn find(
 
 /// The OpenAPI documents of custom resources.
 struct Documents<'c> {
-    client: &'c kube::Client,
+    client: &'c Client,
     known: Vec<(String, String, Option<Arc<Value>>)>,
 }
 

@@ -1,10 +1,10 @@
 //! How well local volumes are backed up, from what `isopod backup create` records in them.
 
 use isopod_api::keys::BACKUP_ERROR;
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::PersistentVolume;
 use isopod_client::Store;
-use isopod_controller_manager_core::meta::Meta;
 use isopod_local_volume::backups::last_of;
 use isopod_metrics::{Sampler, Target};
 

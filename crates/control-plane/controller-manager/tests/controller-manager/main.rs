@@ -1,4 +1,5 @@
 //! Integration tests of the controllers, against an API server and a store in this process.
+#![allow(clippy::disallowed_types, reason = "tests act as outside clients")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod local_volumes;

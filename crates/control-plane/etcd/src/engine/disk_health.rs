@@ -1,4 +1,7 @@
 //! Tells whether the disk takes the member's writes, and when a failed one works again.
+//!
+//! A disk that has failed or stalled fails the health checks. After a failed write, or once a file of the store has
+//! been deleted, no write is acknowledged.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -6,9 +6,9 @@ use isopod_etcd_core::{Applied, Command, Op, State};
 use isopod_kv::Error;
 use raft::eraftpb::{Entry, EntryType};
 
-use super::hub::Signal;
 use super::membership::{Change, StoredChange};
 use super::proposal::{EntryError, Payload, Proposal, content, reconfiguration};
+use super::watchers::Signal;
 use super::{Member, Outcome, Output, values};
 
 /// Entries applied per acquisition of the state lock, which bounds how long readers are blocked.

@@ -20,7 +20,6 @@
 //! from a seed. This module does what the crate leaves to its user: it derives election timeouts from the seed,
 //! validates peer messages (`check.rs`), and retries reads and membership changes that Raft would drop.
 
-mod again;
 mod apply;
 mod check;
 mod client;
@@ -29,8 +28,6 @@ mod corruption;
 mod forward;
 #[cfg(test)]
 mod group_test;
-mod heard;
-mod hub;
 mod install;
 mod lease;
 mod log;
@@ -38,9 +35,11 @@ mod log;
 mod malformed_test;
 mod membership;
 mod open;
+mod peer_activity;
 pub(crate) mod proposal;
 mod read;
 mod ready;
+mod reproposal;
 mod retention;
 mod shared;
 mod shortage;
@@ -54,6 +53,7 @@ mod values;
 mod values_test;
 #[cfg(test)]
 mod version_1_test;
+mod watchers;
 pub(crate) mod wire;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -65,7 +65,6 @@ use isopod_etcd_core::State;
 use isopod_kv::{AlarmMember, Code, Error};
 use raft::{RawNode, StateRole};
 
-pub(crate) use self::hub::{Signal, Step, Watcher};
 #[cfg(any(test, feature = "fuzzing"))]
 pub(crate) use self::membership::StoredChange;
 pub use self::membership::{Change, cluster_id, member_id};
@@ -78,14 +77,15 @@ pub(crate) use self::shared::Shared;
 pub(crate) use self::shortage::SMALL_BYTES_MAX;
 pub use self::snapshot::{OutgoingSnapshot, ReceivedSnapshot, SnapshotReceiver};
 pub use self::step::{Input, MemberInfo, Outcome, Output, Ticket};
+pub(crate) use self::watchers::{Signal, Step, Watcher};
 pub use self::wire::{MessageError, PeerMessage};
 
 use self::client::{LeaseRequest, PendingProposal};
 use self::compactor::Compactor;
 use self::corruption::Corruption;
 use self::forward::ForwardedProposals;
-use self::heard::PeerActivity;
 use self::log::Log;
+use self::peer_activity::PeerActivity;
 use self::read::Reads;
 use self::ready::UnpersistedReady;
 use self::retention::Retention;

@@ -12,10 +12,10 @@ use isopod_kv::{AlarmMember, AlarmType, Error, ResponseHeader};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
-use super::hub::Hub;
 use super::membership::Membership;
 use super::shortage::Shortage;
 use super::state_lock::StateLock;
+use super::watchers::WatcherRegistry;
 use crate::config::Config;
 use crate::error::Divergence;
 
@@ -24,7 +24,7 @@ pub(crate) struct Shared {
     pub(crate) state: StateLock,
     /// Lock order: `state` first. Modified only under `state`'s write lock.
     pub(crate) membership: RwLock<Membership>,
-    pub(super) hub: Hub,
+    pub(super) hub: WatcherRegistry,
     pub(crate) config: Config,
     pub(crate) cluster_id: u64,
     pub(crate) member_id: u64,
@@ -68,7 +68,7 @@ impl Shared {
             state: StateLock::new(state),
             membership: RwLock::new(membership),
             leader_changed: Notify::new(),
-            hub: Hub::default(),
+            hub: WatcherRegistry::default(),
             tokens: Mutex::new(Tokens::new(config.auth_token_ttl)),
             quota: AtomicU64::new(config.quota()),
             config,

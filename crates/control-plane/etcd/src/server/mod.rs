@@ -6,7 +6,6 @@
 //! evicted until its client has shown a certificate or sent a gRPC request.
 
 mod auth;
-mod authority;
 mod cluster;
 mod concurrency;
 mod counted;
@@ -43,7 +42,6 @@ pub(crate) mod fuzzing {
     pub(crate) use super::rpc::dispatch;
 }
 
-use self::authority::AnyAuthority;
 use self::counted::CountedStream;
 use self::lending::{Arrivals, ThreadLending};
 use crate::engine::Engine;
@@ -175,10 +173,8 @@ async fn connection(
     watcher: hyper_util::server::graceful::Watcher,
     arrivals: Arrivals,
 ) {
-    let (requests, stream) = (
-        Requests::default(),
-        BufferedStream::new(CountedStream(Tolerant::http1_server(AnyAuthority::new(stream)))),
-    );
+    let (requests, stream) =
+        (Requests::default(), BufferedStream::new(CountedStream(Tolerant::grpc_server(stream))));
     let service =
         hyper::service::service_fn(move |request| answer(&context, request).map(Ok::<_, Infallible>));
     let mut builder = auto::Builder::new(requests.clone());

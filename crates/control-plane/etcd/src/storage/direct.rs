@@ -25,7 +25,7 @@ pub(super) enum Direct {
     Impossible,
     Open {
         file: fs::File,
-        memory: Memory,
+        memory: AlignedBuffer,
         /// Until the disk or the filesystem has rejected a part of a block.
         takes_sectors: bool,
     },
@@ -70,7 +70,7 @@ impl Direct {
     fn open(cached: &fs::File) -> Direct {
         let path = format!("/proc/self/fd/{}", cached.as_raw_fd());
         match fs::OpenOptions::new().write(true).custom_flags(nix::libc::O_DIRECT).open(path) {
-            Ok(file) => Direct::Open { file, memory: Memory::new(), takes_sectors: true },
+            Ok(file) => Direct::Open { file, memory: AlignedBuffer::new(), takes_sectors: true },
             Err(error) => {
                 tracing::debug!(%error, "filesystem does not support direct I/O, using buffered writes");
                 Direct::Impossible
@@ -104,16 +104,16 @@ pub(super) fn read_at(cached: &fs::File, offset: u64, buffer: &mut [u8]) -> io::
 }
 
 /// A buffer aligned for direct I/O.
-pub(super) struct Memory {
+pub(super) struct AlignedBuffer {
     bytes: Vec<u8>,
     start: usize,
 }
 
-impl Memory {
-    fn new() -> Memory {
+impl AlignedBuffer {
+    fn new() -> AlignedBuffer {
         let bytes = vec![0; DIRECT_BYTES_MAX + BLOCK_BYTES];
         let start = bytes.as_ptr().align_offset(BLOCK_BYTES);
-        Memory { bytes, start }
+        AlignedBuffer { bytes, start }
     }
 
     /// Takes a copy of `data`.

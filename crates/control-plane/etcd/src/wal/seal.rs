@@ -3,6 +3,8 @@
 //! A WAL that has lost its end looks like one whose last batch was never synced. Synced records are never removed from a
 //! segment, so a seal stays true for as long as its segment exists, whatever is appended later. A missing or damaged seal
 //! only means that nothing is checked, and releases that do not know the file ignore it.
+//!
+//! A store whose WAL ends before its seal is reported as an error, and never replaced by an empty one.
 
 use std::io;
 

@@ -1,4 +1,5 @@
 //! Integration tests of the store: in process, behind gRPC with real clients, and as processes that are killed.
+#![allow(clippy::disallowed_types, reason = "tests act as outside clients")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod auth;

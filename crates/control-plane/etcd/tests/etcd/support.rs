@@ -116,6 +116,7 @@ impl TestServer {
 
 /// Runs the other tests of a module again with the etcdctl of a later Debian, which `scripts/install-deps` unpacks. The
 /// calling test must be named `again_with_a_later_etcdctl`.
+#[allow(clippy::disallowed_methods, reason = "a setting of the tests")]
 pub(crate) fn rerun_with_etcdctl_3_5(module_path: &str) {
     let (_binary, module) = module_path.split_once("::").unwrap();
     let tools = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../target/tools/etcd-3.5/usr/bin");

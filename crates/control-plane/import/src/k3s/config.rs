@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use isopod_api::{Object, Value, yaml};
+use isopod_api::kind::ApiObject;
+use isopod_api::view::AnyObject;
+use isopod_api::{Value, yaml};
 
 use super::flags::{Flags, is_known_variable};
 use super::unit::Unit;
@@ -56,8 +58,8 @@ impl Config {
 }
 
 /// The flags that a server recorded on its Node.
-pub(super) fn recorded_flags(node: &Object) -> Option<Flags> {
-    let arguments = node.annotation(NODE_ARGUMENTS)?;
+pub(super) fn recorded_flags(node: &AnyObject) -> Option<Flags> {
+    let arguments = node.annotations().get(NODE_ARGUMENTS)?;
     let arguments: Vec<String> = serde_json::from_str(arguments).ok()?;
     let start = arguments.iter().position(|argument| argument == "server")?;
     Some(Flags::from_arguments(&arguments[start + 1..]))

@@ -3,6 +3,7 @@
 //! The paths are those of k3s' `pkg/daemons/control/deps`, `pkg/etcd` and `install.sh`. k3s also keeps its keys in the
 //! datastore, encrypted with the token, and writes them to the files that are read here at every start.
 
+use isopod_api::view::{AnyObject, View as _};
 mod config;
 mod datastore;
 mod flags;
@@ -201,8 +202,9 @@ fn cidrs(flags: &mut Flags, name: &str, default: &str) -> Result<Vec<IpNet>, Err
 
 /// The names in the certificate that k3s serves, which keeps every name that it was ever given.
 fn served_names(objects: &Objects) -> Vec<String> {
-    let secret = objects.get("", "Secret", "kube-system", "k3s-serving").unwrap_or_default();
-    let annotations = secret.annotations().into_iter();
+    let secret =
+        objects.get("", "Secret", "kube-system", "k3s-serving").map(AnyObject::into_json).unwrap_or_default();
+    let annotations = secret.metadata().annotations().to_map().into_iter();
     annotations.filter(|(key, _)| key.starts_with("listener.cattle.io/cn-")).map(|(_, name)| name).collect()
 }
 

@@ -2,6 +2,7 @@
 //!
 //! The tables list what is accounted for. A file that a later k3s or an administrator adds is therefore named too.
 
+use isopod_api::view::View as _;
 use std::path::{Path, PathBuf};
 
 use super::kubelet::{DROP_INS, STATIC_PODS};
@@ -53,7 +54,7 @@ pub(super) fn note(cluster: &Cluster, data_dir: &Path, config_dir: &Path) -> Res
     known.extend(
         volumes
             .iter()
-            .filter_map(|volume| volumes::path_of(volume.view()))
+            .filter_map(|volume| volumes::path_of(volume.json().view()))
             .map(|path| cluster.root.join(path)),
     );
     let mut others = Vec::new();

@@ -3,7 +3,8 @@
 //! k3s marks what it applies with annotations that name the owner, not with owner references. CoreDNS and the
 //! local-path provisioner are replaced for every source, and so not here.
 
-use isopod_api::Object;
+use isopod_api::kind::ApiObject;
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::core::Pod;
 use isopod_api::view::meta::ObjectMeta;
@@ -54,7 +55,7 @@ const BOOKKEEPING: &str = "Only k3s itself uses these.";
 
 /// Removes what would not work without k3s. Returns what cannot be carried over.
 pub(super) fn remove(objects: &mut Objects) -> Result<Vec<String>, Error> {
-    let is_load_balancer = |set: &Object| set.label(SERVICELB_LABEL).is_some();
+    let is_load_balancer = |set: &AnyObject| set.labels().get(SERVICELB_LABEL).is_some();
     let reason = "The built-in load balancer replaces ServiceLB.";
     remove_if(objects, ("apps", "DaemonSet"), &is_load_balancer, reason);
     let reason = "The built-in resource metrics API replaces metrics-server.";
@@ -77,8 +78,8 @@ fn remove_traefik_charts(objects: &mut Objects) {
     }
 }
 
-fn is_served_by_k3s(chart: &Object) -> bool {
-    chart.0["spec"]["chart"].as_str().is_some_and(|url| url.contains("%{KUBERNETES_API}%"))
+fn is_served_by_k3s(chart: &AnyObject) -> bool {
+    chart.json()["spec"]["chart"].as_str().is_some_and(|url| url.contains("%{KUBERNETES_API}%"))
 }
 
 fn remove_bookkeeping(objects: &mut Objects) {
@@ -88,7 +89,7 @@ fn remove_bookkeeping(objects: &mut Objects) {
         let name = format!("{plural}.{K3S}");
         objects.remove("apiextensions.k8s.io", "CustomResourceDefinition", "", &name, BOOKKEEPING);
     }
-    let is_own = |secret: &Object| {
+    let is_own = |secret: &AnyObject| {
         let name = secret.name();
         secret.namespace() == SYSTEM && (name == "k3s-serving" || name.ends_with(".node-password.k3s"))
     };
@@ -98,7 +99,7 @@ fn remove_bookkeeping(objects: &mut Objects) {
 fn remove_finalizers(objects: &mut Objects) -> Result<(), Error> {
     for (kind, names) in FINALIZERS {
         for mut object in objects.list("", kind) {
-            let finalizers = object.metadata_mut().field_mut(ObjectMeta::FINALIZERS);
+            let finalizers = object.meta_mut().field_mut(ObjectMeta::FINALIZERS);
             let Some(finalizers) = finalizers else { continue };
             let before = finalizers.len();
             finalizers.retain(|finalizer| !names.contains(&finalizer));
@@ -113,8 +114,8 @@ fn remove_finalizers(objects: &mut Objects) -> Result<(), Error> {
 /// Removes the objects that k3s applied for the owners of this kind and these names.
 fn remove_applied(objects: &mut Objects, owner_kind: &str, owners: &[&str], reason: &str) {
     let suffix = format!("Kind={owner_kind}");
-    let is_applied = |object: &Object| {
-        let annotation = |key: &str| object.annotation(key).unwrap_or_default();
+    let is_applied = |object: &AnyObject| {
+        let annotation = |key: &str| object.annotations().get(key).unwrap_or_default();
         annotation(OWNER_KIND).ends_with(&suffix)
             && annotation(OWNER_NAMESPACE) == SYSTEM
             && owners.contains(&annotation(OWNER_NAME))
@@ -127,7 +128,7 @@ fn remove_applied(objects: &mut Objects, owner_kind: &str, owners: &[&str], reas
 fn remove_if(
     objects: &mut Objects,
     (group, kind): (&str, &str),
-    matches: &dyn Fn(&Object) -> bool,
+    matches: &dyn Fn(&AnyObject) -> bool,
     reason: &str,
 ) {
     for object in objects.list(group, kind).iter().filter(|object| matches(object)) {
@@ -136,7 +137,7 @@ fn remove_if(
 }
 
 fn notes(objects: &Objects) -> Vec<String> {
-    let names = |objects: &[Object]| {
+    let names = |objects: &[AnyObject]| {
         objects.iter().map(|o| format!("{}/{}", o.namespace(), o.name())).collect::<Vec<_>>().join(", ")
     };
     let mut notes = Vec::new();
@@ -155,7 +156,7 @@ fn notes(objects: &Objects) -> Vec<String> {
         notes.push("The ConfigMap coredns-custom: move its settings to the ConfigMap isopod-dns.".to_owned());
     }
     let mut pods = objects.list("", "Pod");
-    pods.retain(|pod| pod.view::<Pod>().spec().runtime_class_name().is_some());
+    pods.retain(|pod| pod.json().view::<Pod>().spec().runtime_class_name().is_some());
     if !pods.is_empty() {
         let pods = names(&pods);
         notes.push(format!(
@@ -196,6 +197,6 @@ mod tests {
         "#]]
         .assert_eq(&objects.describe_changes());
         let node = objects.get("", "Node", "", "n").unwrap();
-        assert_eq!(node.0["metadata"]["finalizers"], json!(["example.com/mine"]));
+        assert_eq!(node.json()["metadata"]["finalizers"], json!(["example.com/mine"]));
     }
 }

@@ -2,9 +2,11 @@
 
 use std::path::{Path, PathBuf};
 
+use isopod_api::kind::ApiObject;
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{Service, ServiceSpec};
-use isopod_api::{Object, yaml};
+use isopod_api::yaml;
 use serde::Deserialize;
 
 use super::manifest::Flags;
@@ -60,7 +62,7 @@ const ENFORCING_PLUGINS: [&str; 5] = ["antrea", "calico", "cilium-cni", "kube-ov
 /// The configuration of this machine's kubelet.
 pub(super) struct Kubelet {
     pub(super) flags: Flags,
-    config: Object,
+    config: isopod_api::Value,
 }
 
 impl Kubelet {
@@ -70,16 +72,15 @@ impl Kubelet {
             environment.extend([read_optional(&root.join(file))?.unwrap_or_default().as_str(), "\n"]);
         }
         let path = root.join("/var/lib/kubelet/config.yaml");
-        let config =
-            Object(yaml::read(read_text(&path)?.as_bytes()).map_err(|e| Error::damaged(&path, e))?.value);
-        if config.kind() != "KubeletConfiguration" {
+        let config = yaml::read(read_text(&path)?.as_bytes()).map_err(|e| Error::damaged(&path, e))?.value;
+        if config["kind"] != "KubeletConfiguration" {
             return Err(Error::damaged(&path, "it is not a KubeletConfiguration"));
         }
         Ok(Self { flags: Flags::parse_environment(&environment), config })
     }
 
     fn field(&self, name: &str) -> Option<&isopod_api::Value> {
-        self.config.0.get(name)
+        self.config.get(name)
     }
 
     pub(super) fn cluster_domain(&self) -> &str {
@@ -95,13 +96,19 @@ impl Kubelet {
             }
         }
         // Another nameserver than the Service, such as a node-local cache, stays the pods'.
-        let service = cluster.objects.get("", "Service", SYSTEM, "kube-dns").unwrap_or_default();
-        let address = Service::of(&service.0).spec().field(ServiceSpec::CLUSTER_IP).json();
+        let service = cluster
+            .objects
+            .get("", "Service", SYSTEM, "kube-dns")
+            .map(AnyObject::into_json)
+            .unwrap_or_default();
+        let address = Service::of(&service).spec().field(ServiceSpec::CLUSTER_IP).json();
         let is_service = self.field("clusterDNS").is_some_and(|list| list[0] == *address);
         for field in WIRING_FIELDS.into_iter().chain(is_service.then_some("clusterDNS")) {
-            self.config.remove(&[field]);
+            if let Some(config) = self.config.as_object_mut() {
+                config.remove(field);
+            }
         }
-        let content = yaml::to_string(&self.config.0);
+        let content = yaml::to_string(&self.config);
         cluster.files.push(DataFile {
             path: "kubelet-config.yaml".into(),
             content,

@@ -16,7 +16,7 @@ use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::coordination::{Lease, LeaseSpec};
 use isopod_api::view::core::Node;
 use isopod_api::view::{Time, View};
-use isopod_client::{Api, Clock, Store, SystemClock, Watch};
+use isopod_client::{Api, Client, Clock, Store, SystemClock, Watch};
 use isopod_connections::virtual_ip::{Link, Rank};
 use jiff::Timestamp;
 use kube::api::{ListParams, PostParams};
@@ -50,7 +50,7 @@ const HANDOVER_PAUSES: [Duration; 4] =
 #[derive(Clone)]
 pub struct OwnApiServer {
     /// A client that reaches no other server.
-    pub client: kube::Client,
+    pub client: Client,
     /// The cached Nodes.
     pub nodes: Store<Node>,
     /// Closes the connections to the virtual IP once their requests have finished.
@@ -101,7 +101,7 @@ impl VirtualIpLease {
     ///
     /// # Errors
     /// The request fails.
-    pub fn list(client: kube::Client) -> BoxFuture<'static, Result<Vec<Self>, kube::Error>> {
+    pub fn list(client: Client) -> BoxFuture<'static, Result<Vec<Self>, kube::Error>> {
         Box::pin(async move {
             let leases = Api::<Lease>::namespaced(client, NAMESPACE).list(&ListParams::default()).await?;
             Ok(leases.items.iter().filter_map(Self::of).collect())

@@ -34,7 +34,7 @@ use isopod_api::view::resource::{
     AllocationResult, DeviceClass, DeviceRequest, DeviceRequestAllocationResult, DeviceTaintRuleSpec,
     ResourceClaim, ResourceSlice,
 };
-use isopod_api::view::{Amount, View};
+use isopod_api::view::{QuantityString, View};
 use isopod_cel::Budget;
 use isopod_rules::devices::{
     EXTENDED, allocation as allocated, claim_name, claims_of, is_made_for, is_reserved_for,
@@ -57,7 +57,7 @@ const ALTERNATIVES_MAX: i64 = 8;
 /// Driver and name.
 type PoolId = (String, String);
 
-fn amount(quantity: &Amount) -> Quantity {
+fn amount(quantity: &QuantityString) -> Quantity {
     quantity.get().unwrap_or(Quantity::ZERO)
 }
 

@@ -8,7 +8,7 @@ use isopod_api::view::resource::{
     AllocationConfigSource, AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult,
     DeviceRequestAllocationResult, ResourceClaim,
 };
-use isopod_api::view::{Amount, Dict, View};
+use isopod_api::view::{QuantityString, StringMap, View};
 
 /// Builds the allocation result. Shares get their IDs later, in [`super::name_shares`].
 pub(super) fn allocation(claim: &ResourceClaim, solution: &Solution<'_>, node: &str) -> AllocationResult {
@@ -16,8 +16,9 @@ pub(super) fn allocation(claim: &ResourceClaim, solution: &Solution<'_>, node: &
         let want = &solution.wants[found.request][found.alternative];
         let (id, device) = (&found.place.slice.ids[found.place.device], found.place.object());
         let share = found.share.as_ref().filter(|share| !share.is_empty());
-        let consumed =
-            share.map(|share| share.iter().map(|(name, takes)| (name, *takes)).collect::<Dict<Amount>>());
+        let consumed = share.map(|share| {
+            share.iter().map(|(name, takes)| (name, *takes)).collect::<StringMap<QuantityString>>()
+        });
         DeviceRequestAllocationResult::default()
             .with(DeviceRequestAllocationResult::ADMIN_ACCESS, want.admin_access.then_some(true))
             .with(DeviceRequestAllocationResult::BINDING_CONDITIONS, device.binding_conditions())

@@ -2,8 +2,8 @@
 
 use super::resource_score::{Resource, ScoringArgsError, checked, default_resources};
 use crate::devices::Devices;
-use crate::framework::{ClusterEvent, Plugin, SCORE_MAX, Score};
-use crate::{Cache, NodeInfo, PodInfo};
+use crate::framework::{ClusterEvent, LocalPlugin, SCORE_MAX, Score};
+use crate::{Cache, NodeInfo, NodeNeeds};
 use isopod_api::release::changes;
 use serde::Deserialize;
 
@@ -42,7 +42,7 @@ impl BalancedAllocation {
 
     /// From 50 to 100, by how much the pod improves the node's balance; 75 if it changes nothing. In releases that do
     /// not score the gain, the balance with the pod.
-    pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo, devices: &Devices) -> i64 {
+    pub(super) fn score(&self, pod: &NodeNeeds, node: &NodeInfo, devices: &Devices) -> i64 {
         let balance = self.balance(pod, node, devices, true);
         if !self.scores_gain {
             return balance;
@@ -51,7 +51,7 @@ impl BalancedAllocation {
         SCORE_MAX / 2 + (SCORE_MAX / 2 + gain) / 2
     }
 
-    fn balance(&self, pod: &PodInfo, node: &NodeInfo, devices: &Devices, with_pod: bool) -> i64 {
+    fn balance(&self, pod: &NodeNeeds, node: &NodeInfo, devices: &Devices, with_pod: bool) -> i64 {
         let part = |resource: &Resource| {
             let asked = pod.requests.get(&resource.name);
             let (have, used) = resource.on(node, &node.requested, asked, devices)?;
@@ -66,19 +66,19 @@ impl BalancedAllocation {
     }
 }
 
-impl Plugin for BalancedAllocation {
+impl LocalPlugin for BalancedAllocation {
     fn name(&self) -> &'static str {
         "NodeResourcesBalancedAllocation"
     }
-    fn is_local(&self) -> bool {
+    fn is_cacheable(&self) -> bool {
         !self.resources.iter().any(Resource::is_extended)
     }
-    fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
+    fn pre_score<'a>(&'a self, pod: &'a NodeNeeds, cache: &'a Cache) -> Option<Score<'a>> {
         // A pod without requests does not affect the balance (upstream skips best-effort pods since 1.29).
         let moves = self.resources.iter().any(|resource| pod.requests.get(&resource.name) != 0);
         moves.then(|| -> Score<'a> { Box::new(|node| self.score(pod, node, &cache.devices)) })
     }
-    fn hint(&self, _event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {
+    fn hint(&self, _event: &ClusterEvent<'_>, _pod: &NodeNeeds) -> bool {
         false
     }
 }

@@ -1,7 +1,7 @@
 //! ImageLocality: prefers nodes that have the pod's images, weighted by image size and by how many nodes have them.
 
-use crate::framework::{ClusterEvent, Plugin, SCORE_MAX, Score};
-use crate::{Cache, NodeInfo, PodInfo};
+use crate::framework::{ClusterEvent, LocalPlugin, SCORE_MAX, Score};
+use crate::{Cache, NodeNeeds};
 use isopod_api::release::changes;
 
 /// The plugin.
@@ -31,14 +31,11 @@ fn normalized(image: &str) -> String {
     if last.contains(':') || last.contains('@') { image.to_owned() } else { format!("{image}:latest") }
 }
 
-impl Plugin for ImageLocality {
+impl LocalPlugin for ImageLocality {
     fn name(&self) -> &'static str {
         "ImageLocality"
     }
-    fn is_local(&self) -> bool {
-        true
-    }
-    fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
+    fn pre_score<'a>(&'a self, pod: &'a NodeNeeds, cache: &'a Cache) -> Option<Score<'a>> {
         let images: Vec<(String, i64)> = pod
             .images
             .iter()
@@ -61,7 +58,7 @@ impl Plugin for ImageLocality {
             SCORE_MAX * (sum.clamp(MIN, max) - MIN) / (max - MIN)
         }))
     }
-    fn hint(&self, _event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {
+    fn hint(&self, _event: &ClusterEvent<'_>, _pod: &NodeNeeds) -> bool {
         false
     }
 }

@@ -1,7 +1,7 @@
 //! NodeAffinity: filters by node selector and required affinity, and scores by preferred affinity.
 
-use crate::framework::{ClusterEvent, Demand, Plugin, Rejection, Score, normalize_to_max};
-use crate::{Cache, NodeInfo, PodInfo};
+use crate::framework::{ClusterEvent, Demand, LocalPlugin, Rejection, Score, normalize_to_max};
+use crate::{Cache, NodeInfo, NodeNeeds};
 use isopod_api::codec::DecodeError;
 use isopod_api::view::View;
 use isopod_api::view::core::{Affinity, NodeAffinity as ApiAffinity, PodSpec};
@@ -37,7 +37,7 @@ impl TryFrom<NodeAffinityArgs> for NodeAffinity {
 
 impl NodeAffinity {
     /// Why a node is rejected, if it is.
-    fn refusal(&self, pod: &PodInfo, node: &NodeInfo) -> Option<&'static str> {
+    fn refusal(&self, pod: &NodeNeeds, node: &NodeInfo) -> Option<&'static str> {
         if !self.added.matches(&node.name, &*node.labels) {
             return Some("node(s) didn't match scheduler-enforced node affinity");
         }
@@ -46,14 +46,11 @@ impl NodeAffinity {
     }
 }
 
-impl Plugin for NodeAffinity {
+impl LocalPlugin for NodeAffinity {
     fn name(&self) -> &'static str {
         "NodeAffinity"
     }
-    fn is_local(&self) -> bool {
-        true
-    }
-    fn pre_filter<'a>(&'a self, pod: &'a PodInfo, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
+    fn pre_filter<'a>(&'a self, pod: &'a NodeNeeds, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
         if pod.affinity.requires_nothing() && self.added.requires_nothing() {
             return Ok(Demand::nothing());
         }
@@ -68,7 +65,7 @@ impl Plugin for NodeAffinity {
         });
         Ok(Demand { only, ..each })
     }
-    fn pre_score<'a>(&'a self, pod: &'a PodInfo, _: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
+    fn pre_score<'a>(&'a self, pod: &'a NodeNeeds, _: &'a Cache) -> Option<Score<'a>> {
         if pod.affinity.preferred.is_empty() && self.added.preferred.is_empty() {
             return None;
         }
@@ -80,7 +77,7 @@ impl Plugin for NodeAffinity {
     fn normalize(&self, scores: &mut [i64]) {
         normalize_to_max(scores, false);
     }
-    fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool {
+    fn hint(&self, event: &ClusterEvent<'_>, pod: &NodeNeeds) -> bool {
         match event {
             ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) => {
                 self.refusal(pod, node).is_none()

@@ -1,23 +1,20 @@
 //! NodeDeclaredFeatures: keeps a pod off nodes whose kubelet lacks a feature that the pod uses (KEP-5328).
 
-use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
-use crate::{Cache, NodeInfo, PodInfo};
+use crate::framework::{ClusterEvent, Demand, LocalPlugin, Rejection};
+use crate::{Cache, NodeInfo, NodeNeeds};
 
 /// The plugin.
 pub struct NodeDeclaredFeatures;
 
-fn declares_all(node: &NodeInfo, pod: &PodInfo) -> bool {
+fn declares_all(node: &NodeInfo, pod: &NodeNeeds) -> bool {
     pod.features.iter().all(|feature| node.declared_features.iter().any(|declared| declared == feature))
 }
 
-impl Plugin for NodeDeclaredFeatures {
+impl LocalPlugin for NodeDeclaredFeatures {
     fn name(&self) -> &'static str {
         "NodeDeclaredFeatures"
     }
-    fn is_local(&self) -> bool {
-        true
-    }
-    fn pre_filter<'a>(&'a self, pod: &'a PodInfo, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
+    fn pre_filter<'a>(&'a self, pod: &'a NodeNeeds, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
         if pod.features.is_empty() {
             return Ok(Demand::nothing());
         }
@@ -28,7 +25,7 @@ impl Plugin for NodeDeclaredFeatures {
             Err(Rejection::unresolvable(self.name(), "node(s) didn't match Pod's required features"))
         }))
     }
-    fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool {
+    fn hint(&self, event: &ClusterEvent<'_>, pod: &NodeNeeds) -> bool {
         matches!(event, ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) if declares_all(node, pod))
     }
 }

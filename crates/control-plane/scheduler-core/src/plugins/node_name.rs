@@ -1,19 +1,16 @@
 //! NodeName: a pod that names a node fits only that node.
 
-use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
-use crate::{Cache, PodInfo};
+use crate::framework::{ClusterEvent, Demand, LocalPlugin, Rejection};
+use crate::{Cache, NodeNeeds};
 
 /// The plugin.
 pub struct NodeName;
 
-impl Plugin for NodeName {
+impl LocalPlugin for NodeName {
     fn name(&self) -> &'static str {
         "NodeName"
     }
-    fn is_local(&self) -> bool {
-        true
-    }
-    fn pre_filter<'a>(&'a self, pod: &'a PodInfo, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
+    fn pre_filter<'a>(&'a self, pod: &'a NodeNeeds, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
         let name = pod.node_name();
         if name.is_empty() {
             return Ok(Demand::nothing());
@@ -25,7 +22,7 @@ impl Plugin for NodeName {
             Err(Rejection::unresolvable(self.name(), "node(s) didn't match the requested node name"))
         }))
     }
-    fn hint(&self, event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {
+    fn hint(&self, event: &ClusterEvent<'_>, _pod: &NodeNeeds) -> bool {
         matches!(event, ClusterEvent::NodeAdded(_))
     }
 }

@@ -1,8 +1,8 @@
 //! NodeResourcesFit: rejects nodes that cannot fit the pod's requests, and scores by the resulting utilization.
 
 use super::resource_score::Strategy;
-use crate::framework::{ClusterEvent, Demand, Plugin, Reasons, Rejection, Score};
-use crate::{Cache, NodeInfo, PodInfo};
+use crate::framework::{ClusterEvent, Demand, LocalPlugin, Reasons, Rejection, Score};
+use crate::{Cache, NodeInfo, NodeNeeds};
 use isopod_rules::messages::scheduler::{INSUFFICIENT, TOO_MANY_PODS};
 use serde::Deserialize;
 
@@ -30,7 +30,7 @@ impl NodeResourcesFit {
 }
 
 /// The insufficient resources, as event messages. `given` are extended resources that the node need not have.
-fn insufficient_resources(pod: &PodInfo, node: &NodeInfo, is_exempt: impl Fn(&str) -> bool) -> Vec<String> {
+fn insufficient_resources(pod: &NodeNeeds, node: &NodeInfo, is_exempt: impl Fn(&str) -> bool) -> Vec<String> {
     let mut out = Vec::new();
     if node.pods.len() as i64 + 1 > node.pods_max {
         out.push(TOO_MANY_PODS.to_owned());
@@ -51,7 +51,7 @@ fn insufficient_resources(pod: &PodInfo, node: &NodeInfo, is_exempt: impl Fn(&st
 }
 
 /// Whether the pod requests more than the node's allocatable, so that preemption cannot help.
-fn exceeds_allocatable(pod: &PodInfo, node: &NodeInfo, is_exempt: impl Fn(&str) -> bool) -> bool {
+fn exceeds_allocatable(pod: &NodeNeeds, node: &NodeInfo, is_exempt: impl Fn(&str) -> bool) -> bool {
     let (asked, have) = (&pod.requests, &node.allocatable);
     asked.milli_cpu > have.milli_cpu
         || asked.memory > have.memory
@@ -59,14 +59,14 @@ fn exceeds_allocatable(pod: &PodInfo, node: &NodeInfo, is_exempt: impl Fn(&str) 
         || asked.scalar.iter().any(|(name, amount)| *amount > have.get(name) && !is_exempt(name))
 }
 
-impl Plugin for NodeResourcesFit {
+impl LocalPlugin for NodeResourcesFit {
     fn name(&self) -> &'static str {
         "NodeResourcesFit"
     }
-    fn is_local(&self) -> bool {
+    fn is_cacheable(&self) -> bool {
         self.scoring_strategy.is_local()
     }
-    fn pre_filter<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
+    fn pre_filter<'a>(&'a self, pod: &'a NodeNeeds, cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
         Ok(Demand::each(|node| {
             let is_exempt = |name: &str| self.ignores(name) || cache.devices.gives(node, name);
             let reasons = insufficient_resources(pod, node, is_exempt);
@@ -80,10 +80,10 @@ impl Plugin for NodeResourcesFit {
             ))
         }))
     }
-    fn pre_score<'a>(&'a self, pod: &'a PodInfo, cache: &'a Cache, _: &[&NodeInfo]) -> Option<Score<'a>> {
+    fn pre_score<'a>(&'a self, pod: &'a NodeNeeds, cache: &'a Cache) -> Option<Score<'a>> {
         Some(Box::new(|node| self.scoring_strategy.score(pod, node, &cache.devices)))
     }
-    fn hint(&self, event: &ClusterEvent<'_>, pod: &PodInfo) -> bool {
+    fn hint(&self, event: &ClusterEvent<'_>, pod: &NodeNeeds) -> bool {
         match event {
             // A DeviceClass may provide a resource that the node lacks.
             ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) => {

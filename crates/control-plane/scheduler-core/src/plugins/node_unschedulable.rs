@@ -1,14 +1,14 @@
 //! NodeUnschedulable: a cordoned node takes only pods that tolerate it.
 
-use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
+use crate::framework::{ClusterEvent, Demand, LocalPlugin, Rejection};
 use crate::taints::Taint;
-use crate::{Cache, NodeInfo, PodInfo};
+use crate::{Cache, NodeInfo, NodeNeeds};
 use isopod_api::view::core::TaintEffect;
 
 /// The plugin.
 pub struct NodeUnschedulable;
 
-fn tolerated(pod: &PodInfo) -> bool {
+fn tolerated(pod: &NodeNeeds) -> bool {
     pod.tolerations.cover(&Taint::new("node.kubernetes.io/unschedulable", "", TaintEffect::NoSchedule))
 }
 
@@ -16,14 +16,11 @@ fn open(node: &NodeInfo) -> bool {
     !node.unschedulable
 }
 
-impl Plugin for NodeUnschedulable {
+impl LocalPlugin for NodeUnschedulable {
     fn name(&self) -> &'static str {
         "NodeUnschedulable"
     }
-    fn is_local(&self) -> bool {
-        true
-    }
-    fn pre_filter<'a>(&'a self, pod: &'a PodInfo, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
+    fn pre_filter<'a>(&'a self, pod: &'a NodeNeeds, _cache: &'a Cache) -> Result<Demand<'a>, Rejection> {
         if tolerated(pod) {
             return Ok(Demand::nothing());
         }
@@ -34,7 +31,7 @@ impl Plugin for NodeUnschedulable {
             Err(Rejection::unresolvable(self.name(), "node(s) were unschedulable"))
         }))
     }
-    fn hint(&self, event: &ClusterEvent<'_>, _pod: &PodInfo) -> bool {
+    fn hint(&self, event: &ClusterEvent<'_>, _pod: &NodeNeeds) -> bool {
         match event {
             ClusterEvent::NodeAdded(node) | ClusterEvent::NodeChanged(node) => open(node),
             ClusterEvent::PodRemoved(_)

@@ -3,7 +3,7 @@
 use crate::devices::Devices;
 use crate::framework::SCORE_MAX;
 use crate::resources::Resources;
-use crate::{NodeInfo, PodInfo};
+use crate::{NodeInfo, NodeNeeds};
 use serde::Deserialize;
 
 /// The kind of a strategy.
@@ -173,7 +173,7 @@ impl Strategy {
         !self.resources.iter().any(Resource::is_extended)
     }
     /// The score of a node with the pod added.
-    pub(super) fn score(&self, pod: &PodInfo, node: &NodeInfo, devices: &Devices) -> i64 {
+    pub(super) fn score(&self, pod: &NodeNeeds, node: &NodeInfo, devices: &Devices) -> i64 {
         let (mut sum, mut weights) = (0, 0);
         for resource in &self.resources {
             let asked = pod.nonzero_requests.get(&resource.name);
@@ -217,6 +217,9 @@ mod tests {
             nonzero_requested: amounts(10, 11),
             ..NodeInfo::default()
         };
-        assert_eq!(strategy.score(&PodInfo::new(std::sync::Arc::default()), &node, &Devices::default()), 11);
+        assert_eq!(
+            strategy.score(&crate::PodInfo::new(std::sync::Arc::default()), &node, &Devices::default()),
+            11
+        );
     }
 }

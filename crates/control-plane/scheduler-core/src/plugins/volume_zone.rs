@@ -4,7 +4,7 @@
 
 use crate::framework::{ClusterEvent, Demand, Plugin, Rejection};
 use crate::{Cache, PodInfo};
-use isopod_api::view::{Dict, Str};
+use isopod_api::view::{Str, StringMap};
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
@@ -22,7 +22,7 @@ pub struct VolumeZone;
 type TopologyLabel<'a> = (&'static str, &'static str, Vec<&'a str>);
 
 /// The zones and regions of a volume. One label may list several zones; an invalid label is ignored.
-fn topology_labels(labels: &Dict<Str>) -> Vec<TopologyLabel<'_>> {
+fn topology_labels(labels: &StringMap<Str>) -> Vec<TopologyLabel<'_>> {
     let place = |(label, instead): (&'static str, &'static str)| {
         let zones: Vec<&str> = labels.get(label)?.split("__").map(str::trim).collect();
         (!zones.contains(&"")).then_some((label, instead, zones))

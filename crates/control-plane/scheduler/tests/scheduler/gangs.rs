@@ -23,7 +23,7 @@ impl Cluster {
         self.groups().create(&PostParams::default(), &object(group)).await.unwrap();
     }
     fn groups(&self) -> Api<PodGroup> {
-        Api::namespaced(self.client.clone(), "default")
+        Api::namespaced(self.client.clone().into(), "default")
     }
     /// Three pods of a group, each of which takes most of a node.
     async fn create_gang_pods(&self, group: &str, class: &str) {

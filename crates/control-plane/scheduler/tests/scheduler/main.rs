@@ -1,4 +1,5 @@
 //! The scheduler against a real API server with authorization, and against an HTTP extender.
+#![allow(clippy::disallowed_types, reason = "tests act as outside clients")]
 #![allow(clippy::unwrap_used, reason = "a failed step fails the test")]
 
 mod extenders;
@@ -9,7 +10,7 @@ mod volumes;
 
 use isopod_api::identity::UserInfo;
 use isopod_apiserver::ApiServer;
-use isopod_client::Informers;
+use isopod_client::{Client, Informers};
 use isopod_scheduler::{Config, run};
 use k8s_openapi::api::core::v1::{Event, Namespace, Node, Pod, Service, ServiceAccount};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
@@ -24,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 const CONFIG_HEADER: &str = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
 
 struct Cluster {
-    client: kube::Client,
+    client: Client,
     server: Arc<ApiServer>,
     _data: tempfile::TempDir,
 }
@@ -48,10 +49,10 @@ impl Cluster {
         let client = server.in_process(UserInfo::authenticated("admin", &["system:masters"]));
         let cluster = Cluster { client, server, _data: data };
         let params = PostParams::default();
-        let _ = Api::<Namespace>::all(cluster.client.clone())
+        let _ = Api::<Namespace>::all(cluster.client.clone().into())
             .create(&params, &object(json!({"metadata": {"name": "default"}})))
             .await;
-        let accounts: Api<ServiceAccount> = Api::namespaced(cluster.client.clone(), "default");
+        let accounts: Api<ServiceAccount> = Api::namespaced(cluster.client.clone().into(), "default");
         accounts.create(&params, &object(json!({"metadata": {"name": "default"}}))).await.unwrap();
         cluster
     }
@@ -71,14 +72,14 @@ impl Cluster {
         let node = json!({"metadata": {"name": name, "labels":
             {"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}},
             "status": {"capacity": room, "allocatable": room, "conditions": [{"type": "Ready", "status": "True"}]}});
-        let api: Api<Node> = Api::all(self.client.clone());
+        let api: Api<Node> = Api::all(self.client.clone().into());
         let mut stored = api.create(&PostParams::default(), &object(node)).await.unwrap();
         // Nobody looks whether it is ready here.
         stored.spec.get_or_insert_default().taints = None;
         api.replace(name, &PostParams::default(), &stored).await.unwrap();
     }
     fn pods(&self) -> Api<Pod> {
-        Api::namespaced(self.client.clone(), "default")
+        Api::namespaced(self.client.clone().into(), "default")
     }
     async fn pod(&self, name: &str, labels: Value, cpu: &str) {
         let pod = json!({"metadata": {"name": name, "labels": labels}, "spec": {"containers":
@@ -88,7 +89,7 @@ impl Cluster {
     /// A class of pods that come before others.
     async fn class(&self, name: &str, priority: i32) {
         let class = json!({"metadata": {"name": name}, "value": priority});
-        let api: Api<PriorityClass> = Api::all(self.client.clone());
+        let api: Api<PriorityClass> = Api::all(self.client.clone().into());
         api.create(&PostParams::default(), &object(class)).await.unwrap();
     }
     /// A pod that takes most of a node, and is gone at once when it has to leave.
@@ -112,7 +113,7 @@ impl Cluster {
     }
     /// Waits for an event about a pod that says this.
     async fn wait_for_event(&self, name: &str, text: &str) {
-        let events: Api<Event> = Api::namespaced(self.client.clone(), "default");
+        let events: Api<Event> = Api::namespaced(self.client.clone().into(), "default");
         let mut seen = Vec::new();
         for _ in 0..1000 {
             let all = events.list(&ListParams::default()).await.unwrap().items;
@@ -135,7 +136,7 @@ async fn default_constraints_spread_the_pods_of_a_service() {
     }
     let service =
         json!({"metadata": {"name": "web"}, "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
-    let services: Api<Service> = Api::namespaced(cluster.client.clone(), "default");
+    let services: Api<Service> = Api::namespaced(cluster.client.clone().into(), "default");
     services.create(&PostParams::default(), &object(service)).await.unwrap();
     let constraints =
         "[{maxSkew: 1, topologyKey: topology.kubernetes.io/zone, whenUnsatisfiable: DoNotSchedule}]";

@@ -55,7 +55,7 @@ async fn v1_34_allocates_without_a_timestamp_and_nominates_no_node() {
     let stop = cluster.schedule("");
     assert_eq!(cluster.node_of("user").await, "a");
     assert_eq!(cluster.pods().get("user").await.unwrap().status.unwrap().nominated_node_name, None);
-    let claims: Api<ResourceClaim> = Api::namespaced(cluster.client.clone(), "default");
+    let claims: Api<ResourceClaim> = Api::namespaced(cluster.client.clone().into(), "default");
     let allocation = claims.get("gpu").await.unwrap().status.unwrap().allocation.unwrap();
     assert_eq!(allocation.allocation_timestamp, None);
     stop.cancel();
@@ -80,7 +80,7 @@ async fn v1_34_deletes_a_victim_that_waits_for_its_volume() {
         "containers": [{"name": "c", "image": "i", "resources": {"requests": {"cpu": "3"}}}]}});
     cluster.post("/api/v1/namespaces/default/pods", pod).await;
     let stop = cluster.schedule("");
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(cluster.client.clone(), "default");
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(cluster.client.clone().into(), "default");
     let selected = async {
         while claims.get("data").await.unwrap().metadata.annotations.is_none() {
             tokio::time::sleep(Duration::from_millis(10)).await;

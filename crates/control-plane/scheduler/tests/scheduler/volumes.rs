@@ -12,10 +12,10 @@ async fn a_pod_that_waits_for_its_volume_is_nominated_and_preempted_without_dele
     let params = PostParams::default();
     let class = json!({"metadata": {"name": "slow"}, "provisioner": "example.com/slow",
         "volumeBindingMode": "WaitForFirstConsumer"});
-    Api::<StorageClass>::all(cluster.client.clone()).create(&params, &object(class)).await.unwrap();
+    Api::<StorageClass>::all(cluster.client.clone().into()).create(&params, &object(class)).await.unwrap();
     let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "slow",
         "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(cluster.client.clone(), "default");
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(cluster.client.clone().into(), "default");
     claims.create(&params, &object(claim)).await.unwrap();
     let pod = json!({"metadata": {"name": "waits"}, "spec": {"schedulerName": "second",
         "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "data"}}],
@@ -36,7 +36,7 @@ async fn a_pod_that_waits_for_its_volume_is_nominated_and_preempted_without_dele
     cluster.wait_for_event("waits", "(in kube-scheduler memory).").await;
     cluster.wait_for_event("waits", "preempted by DefaultPreemption").await;
     assert_eq!(nominated().await, None);
-    let events: Api<Event> = Api::namespaced(cluster.client.clone(), "default");
+    let events: Api<Event> = Api::namespaced(cluster.client.clone().into(), "default");
     let events = events.list(&ListParams::default()).await.unwrap().items;
     assert!(events.iter().any(|event| event.reporting_component.as_deref() == Some("second")));
     let preemptor = events.iter().find_map(|event| event.related.as_ref()?.name.as_deref());

@@ -12,7 +12,7 @@ use isopod_pki::shared::Settings;
 use isopod_store_snapshot::s3::{Credentials, Location, Lookup};
 use isopod_store_snapshot::{
     CompletedSnapshot, Error, Owner, Protection, Pruner, Request, Schedule, Scheduler, Secret, SnapshotFile,
-    SnapshotLocation, Source, ask, finish, restore, socket,
+    SnapshotLocation, Source, control_client, finish, restore, socket,
 };
 use isopod_testkit::bucket::{self, Bucket};
 use std::net::{SocketAddr, TcpListener};
@@ -196,14 +196,14 @@ async fn the_server_socket_takes_snapshots_and_sets_the_schedule() {
     server.put("a", 10).await;
     let data_dir = server.data_dir();
     let place = SnapshotLocation::Directory(data_dir.join("snapshots"));
-    let none = ask::report(data_dir).await.unwrap_err().report();
+    let none = control_client::report(data_dir).await.unwrap_err().report();
     assert!(none.starts_with("failed to connect to the server at "), "{none}");
 
     let scheduler = Arc::new(Scheduler::new(data_dir, server.source.clone(), None, true));
     let shutdown = CancellationToken::new();
     let serving = socket::serve(socket::listen(data_dir).unwrap(), scheduler, shutdown.clone());
     let serving = tokio::spawn(serving);
-    let begun = ask::begin(data_dir, &Protection::Plain).await.unwrap();
+    let begun = control_client::begin(data_dir, &Protection::Plain).await.unwrap();
     let taken = finish(begun, "asked", &place, data_dir).await.unwrap();
     assert_eq!(files(&place).await, [taken.name.file()]);
     let schedule = |every: &str| Schedule {
@@ -212,12 +212,12 @@ async fn the_server_socket_takes_snapshots_and_sets_the_schedule() {
         place: place.clone(),
         protection: Protection::Plain,
     };
-    let refused = ask::set(data_dir, Some(&schedule("often"))).await.unwrap_err().report();
+    let refused = control_client::set(data_dir, Some(&schedule("often"))).await.unwrap_err().report();
     assert!(refused.contains("--every"), "{refused}");
-    let report = ask::set(data_dir, Some(&schedule("6h"))).await.unwrap();
+    let report = control_client::set(data_dir, Some(&schedule("6h"))).await.unwrap();
     assert_eq!((report.schedule, report.by_flags), (Some(schedule("6h")), false));
     assert!(report.next.is_some());
-    assert!(ask::set(data_dir, None).await.unwrap().schedule.is_none());
+    assert!(control_client::set(data_dir, None).await.unwrap().schedule.is_none());
     shutdown.cancel();
     serving.await.unwrap();
 }

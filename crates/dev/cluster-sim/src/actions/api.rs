@@ -61,7 +61,7 @@ impl Call {
         Ok(Self { method: Method::POST, path: format!("{}/eviction", path(pod)?), media_type: JSON, body })
     }
 
-    pub(super) async fn send(&self, client: &kube::Client) -> kube::Result<()> {
+    pub(super) async fn send(&self, client: &isopod_client::Client) -> kube::Result<()> {
         // As with kubectl, a misspelt field is an error.
         let query = if self.method == Method::DELETE { "" } else { "?fieldValidation=Strict" };
         let request = http::Request::builder()

@@ -23,11 +23,11 @@ pub(super) fn evictions(node: &str, objects: &Objects) -> Vec<Call> {
 }
 
 /// Sends all evictions at once, as kubectl does, so that they race for the budgets.
-pub(super) async fn run(client: kube::Client, evictions: Vec<Call>) {
+pub(super) async fn run(client: isopod_client::Client, evictions: Vec<Call>) {
     futures::future::join_all(evictions.iter().map(|eviction| evict(&client, eviction))).await;
 }
 
-async fn evict(client: &kube::Client, eviction: &Call) {
+async fn evict(client: &isopod_client::Client, eviction: &Call) {
     for _ in 0..ATTEMPTS_MAX {
         match eviction.send(client).await {
             Err(error) if has_code(&error, 429) => tokio::time::sleep(RETRY_INTERVAL).await,

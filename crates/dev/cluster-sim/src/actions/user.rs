@@ -13,14 +13,14 @@ use crate::world::{Objects, World, node_name};
 
 /// Carries out actions.
 pub struct User {
-    client: kube::Client,
+    client: isopod_client::Client,
     observer: Observer,
     stopped: CancellationToken,
 }
 
 impl User {
     /// A user with an administrator's client.
-    pub fn new(client: kube::Client, observer: Observer) -> Self {
+    pub fn new(client: isopod_client::Client, observer: Observer) -> Self {
         Self { client, observer, stopped: CancellationToken::new() }
     }
 

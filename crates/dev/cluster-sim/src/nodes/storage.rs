@@ -14,7 +14,7 @@ use isopod_api::view::core::{
 };
 use isopod_api::view::storage::{CSIDriver, StorageClass, VolumeAttachment, VolumeBindingMode};
 use isopod_api::{Value, json};
-use isopod_client::{Api, Informers, Store};
+use isopod_client::{Api, Client, Informers, Store};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use rand::Rng;
 use tokio::sync::Notify;
@@ -35,7 +35,7 @@ const RETRY: Duration = Duration::from_secs(5);
 const PASS_TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Driver {
-    client: kube::Client,
+    client: Client,
     drivers: Store<CSIDriver>,
     classes: Store<StorageClass>,
     claims: Store<PersistentVolumeClaim>,

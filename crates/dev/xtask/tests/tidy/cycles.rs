@@ -150,13 +150,14 @@ fn parse_module(own: &[String], source: &str) -> Module {
 
 /// Returns the module that defines the item at `path`, following re-exports within the crate.
 fn resolve<'a>(modules: &'a BTreeMap<ModulePath, Module>, path: &[String]) -> Option<&'a ModulePath> {
-    let mut path = path.to_vec();
+    let (mut path, mut binder) = (path.to_vec(), None);
     // Bindings can form a loop: `use anyhow::anyhow` binds a name to a path that starts with the same name.
     for _ in 0..modules.len() {
         let (name, module) = (0..=path.len()).rev().find_map(|n| modules.get_key_value(&path[..n]))?;
         match path.get(name.len()).and_then(|item| module.bindings.get(item)) {
-            Some(target) => path = [target, &path[name.len() + 1..]].concat(),
-            None => return Some(name),
+            Some(target) => (path, binder) = ([target, &path[name.len() + 1..]].concat(), Some(name)),
+            // A binding that leads back to its own module re-exports an item of another crate.
+            None => return Some(name).filter(|name| Some(*name) != binder),
         }
     }
     None

@@ -24,7 +24,6 @@ const ALLOWED: &[(&str, &str)] = &[
         "admission configuration files",
         "apiserver-core/src/admission/settings.rs apiserver/src/admission/config.rs",
     ),
-    ("Gateway API objects, which are custom resources", "apiserver-core/src/rbac/ingress_node.rs"),
     (
         "JWT claims, JWKs and OIDC discovery",
         "apiserver/src/authn/console_token.rs apiserver/src/authn/keys.rs apiserver/src/authn/legacy_token.rs \

@@ -5,13 +5,14 @@ use std::path::Path;
 use super::{metadata, root};
 
 /// The folders from the top down. A crate may depend on its own folder and on those of later rows.
-const ROWS: [&[&str]; 8] = [
+const ROWS: [&[&str]; 9] = [
     &["dev"],
     &["isopod"],
     &["local"],
     &["operations"],
     &["control-plane", "node"],
     &["api-machinery"],
+    &["testing"],
     &["protocols"],
     &["support"],
 ];
@@ -35,10 +36,10 @@ fn dependencies_between_folders_point_down() {
     for package in metadata["packages"].as_array().expect("packages") {
         let from = folder(&package["manifest_path"]).expect("a manifest");
         for dependency in package["dependencies"].as_array().expect("dependencies") {
-            // Tests run several components together, and only fuzz targets enable this crate.
-            let is_for_tests = dependency["kind"] == "dev"
-                || (dependency["name"] == "isopod-fuzzing" && dependency["optional"] == true);
-            let Some(to) = folder(&dependency["path"]).filter(|_| !is_for_tests) else { continue };
+            // Tests run several components together.
+            let Some(to) = folder(&dependency["path"]).filter(|_| dependency["kind"] != "dev") else {
+                continue;
+            };
             if !may_depend(&from, &to) {
                 faults
                     .push(format!("{} in {from} depends on {} in {to}", package["name"], dependency["name"]));
@@ -46,4 +47,13 @@ fn dependencies_between_folders_point_down() {
         }
     }
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
+}
+
+#[test]
+fn the_shim_does_not_depend_on_tokio() {
+    let metadata = metadata();
+    let shim =
+        metadata["packages"].as_array().expect("packages").iter().find(|one| one["name"] == "isopod-shim");
+    let mut dependencies = shim.expect("the shim")["dependencies"].as_array().expect("dependencies").iter();
+    assert!(dependencies.all(|one| !one["name"].as_str().expect("a name").starts_with("tokio")));
 }

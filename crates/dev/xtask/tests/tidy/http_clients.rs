@@ -21,7 +21,8 @@ fn hyper_clients_are_guarded_against_lost_requests() {
         let has_part = |name: &str| path.components().any(|part| part.as_os_str() == name);
         let is_test = path.to_string_lossy().ends_with("tests.rs") || path.ends_with("client/samples.rs");
         if !has_part("src")
-            || path.to_string_lossy().contains("crates/dev/")
+            || has_part("dev")
+            || has_part("testing")
             || is_test
             || path.ends_with(SINGLE_TASK)
         {

@@ -11,7 +11,7 @@ const MARKS: [&str; 3] = ["isopod.io", "isopod.dev", "kubernetes.io/isopod"];
 fn is_product(path: &str) -> bool {
     let is_test = path.split(['/', '.']).any(|part| ["tests", "benches", "fuzz"].contains(&part));
     let is_shipped = ["crates/", "packaging/", "install.sh"].iter().any(|start| path.starts_with(start));
-    is_shipped && !is_test && !path.starts_with("crates/dev/")
+    is_shipped && !is_test && !path.starts_with("crates/dev/") && !path.starts_with("crates/testing/")
 }
 
 /// The number of the first line with a key, apart from comments and the unit tests at the end.

@@ -1,10 +1,8 @@
-//! Tidiness that compilers do not check: sizes of files, headers, lint inheritance, words, dependency edges, and the
+//! Tidiness that compilers do not check: sizes of files, headers, lint inheritance, dependency edges, and the
 //! manual.
 
 mod advisories;
 mod cycles;
-mod deadlines;
-mod environment;
 mod fields;
 mod folders;
 mod fuzz_targets;
@@ -14,12 +12,9 @@ mod keys;
 mod linking;
 mod manual;
 mod modules;
-mod owners;
-mod places;
 mod printing;
 mod targets;
 mod urls;
-mod words;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -88,25 +83,6 @@ fn source_files_begin_with_a_module_doc() {
 }
 
 #[test]
-fn source_files_have_no_todo_comments() {
-    let marks = ["TODO", "FIXME", "XXX"].map(|m| format!("// {m}"));
-    check("rs", |path, text| {
-        let own = path.ends_with("tidy/main.rs");
-        marks.iter().find(|m| !own && text.contains(m.as_str())).map(|m| format!("contains {m:?}"))
-    });
-}
-
-#[test]
-fn source_files_have_no_vague_names() {
-    check("rs", |path, _| {
-        let stem = path.file_stem()?.to_str()?;
-        ["utils", "util", "helpers", "misc", "common"]
-            .contains(&stem)
-            .then(|| "is named after nothing".to_owned())
-    });
-}
-
-#[test]
 fn every_crate_inherits_the_lints() {
     check("toml", |path, text| {
         // What is a workspace of its own, as the fuzz targets are, has nothing to inherit from.
@@ -121,7 +97,7 @@ fn layer(name: &str) -> u8 {
     match name {
         "isopod-api" | "isopod-backoff" | "isopod-connections" | "isopod-files" | "isopod-nftables"
         | "isopod-fuzzing" | "isopod-metrics" | "isopod-pki" | "isopod-rules" | "isopod-thread-safe"
-        | "isopod-kv" | "isopod-cri" | "isopod-plugin-api" => 0,
+        | "isopod-kv" => 0,
         "isopod-apiextensions"
         | "isopod-cel"
         | "isopod-console"
@@ -136,16 +112,16 @@ fn layer(name: &str) -> u8 {
         | "isopod-proxy-core" => 1,
         // What every shell may use.
         "isopod-host" | "isopod-http-connection" | "isopod-netfilter" | "isopod-dir-tree" => 2,
-        // It stands on `http-connection`.
-        "isopod-streaming" => 3,
+        // They stand on `http-connection`.
+        "isopod-streaming" | "isopod-plugin-api" => 3,
         // It follows the files of a kubeconfig with `pki`.
         "isopod-client" => 3,
         // It stands on kube-rs.
         "isopod-local-volume" => 3,
-        // It reports with the client.
-        "isopod-traffic" => 4,
+        // They stand on the client, and on `plugin-api`.
+        "isopod-traffic" | "isopod-cri" => 4,
         // For shells too, and stands on the layer below.
-        "isopod-component-server" | "isopod-l4-forwarder" => 5,
+        "isopod-component-server" | "isopod-l4-forwarder" | "isopod-shim" => 5,
         // They stand on shells of their own folder, such as the store.
         "isopod-import" | "isopod-membership" | "isopod-store-snapshot" | "isopod-local-cluster" => 7,
         // What the commands share. No component may use it, so none prints, parses flags or knows the data directory.

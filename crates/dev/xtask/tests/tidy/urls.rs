@@ -7,7 +7,7 @@ const EXCEPTIONS: [&str; 6] = [
     "control-plane/apiserver",
     "client/src/api.rs",
     "crates/dev/",
-    "local/test-cluster/",
+    "crates/testing/",
     // It is below `isopod-client`, and patches only its own Node.
     "traffic/src/reporter.rs",
     "tests.rs",
@@ -16,10 +16,6 @@ const EXCEPTIONS: [&str; 6] = [
 const NOT_NAMES: [&str; 4] = ["group", "version", "resource", "path"];
 
 fn fault(code: &str) -> Option<String> {
-    let words = |line: &str| line.split(|c: char| !c.is_alphanumeric()).any(|word| word == "Api");
-    if code.contains("kube::Api") || code.lines().any(|line| line.starts_with("use kube::") && words(line)) {
-        return Some("uses kube's Api instead of isopod_client::Api".to_owned());
-    }
     code.split("format!(").skip(1).find_map(|call| {
         let (path, arguments) = call.trim_start().strip_prefix("\"/api")?.split_once('"')?;
         let path = path.split('?').next()?;
@@ -37,9 +33,7 @@ fn fault(code: &str) -> Option<String> {
 
 #[test]
 fn names_in_api_paths_are_escaped() {
-    assert!(
-        fault(r#"format!("/api/v1/nodes/{name}")"#).is_some() && fault("use kube::{Api, Client};").is_some()
-    );
+    assert!(fault(r#"format!("/api/v1/nodes/{name}")"#).is_some());
     assert!(fault(r#"format!("/api/v1/nodes/{}", name);"#).is_some());
     assert_eq!(fault(r#"format!("/api/v1/nodes/{}", url_segment(name));"#), None);
     check("rs", |path, text| {

@@ -92,7 +92,7 @@ impl Node {
         let kubeconfig = self.cluster.kubeconfig();
         self.cluster.host.enter(|| {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            runtime.block_on(async { work(isopod_client::from_kubeconfig(&kubeconfig).await?).await })
+            runtime.block_on(async { work(isopod_client::from_kubeconfig(&kubeconfig).await?.into()).await })
         })
     }
 

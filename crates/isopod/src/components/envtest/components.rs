@@ -12,8 +12,8 @@ use isopod_api::release::{Gate, Release};
 use isopod_api::view::core::Node;
 use isopod_apiserver::authn::ServiceAccountTokens;
 use isopod_apiserver::{ApiServer, Controllers};
-use isopod_client::Api;
 use isopod_client::Informers;
+use isopod_client::{Api, Client};
 use isopod_local_cluster::fake_nodes::{COUNT_MAX, IpFamily};
 use kube::api::ListParams;
 use std::sync::Arc;
@@ -153,7 +153,7 @@ impl Components {
 }
 
 /// Waits until there are `count` nodes without a taint.
-async fn untainted_nodes(client: kube::Client, count: u32) {
+async fn untainted_nodes(client: Client, count: u32) {
     let is_untainted = |node: &&Node| node.spec().taints().is_empty();
     let nodes = Api::<Node>::all(client);
     loop {

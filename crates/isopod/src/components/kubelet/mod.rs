@@ -17,7 +17,7 @@ use crate::flags::{ComponentFlags, WorkerFlags};
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_cli::tls_files::TlsFile;
-use isopod_client::Informers;
+use isopod_client::{Client, Informers};
 use isopod_installation::daemon::notify::feed_watchdog;
 use isopod_installation::daemon::shutdown::{until_one_ends, until_signal};
 use isopod_installation::directories::RUN_DIR;
@@ -200,7 +200,7 @@ impl Flags {
         initial_certificate: Option<Leaf>,
         directory: &Path,
         shutdown: &CancellationToken,
-    ) -> Result<kube::Client> {
+    ) -> Result<Client> {
         let (Some(kubeconfig), Some(_)) = (&self.kubeconfig, &self.client_ca_file) else {
             tracing::info!("no --kubeconfig: running only static pods, without the HTTPS server");
             return Ok(certificates::no_client());

@@ -2,8 +2,8 @@
 
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
+use isopod_kubelet::numa::cpu_manager::Options;
 use isopod_kubelet::numa::hints::Policy;
-use isopod_kubelet::numa::processors::Options;
 use isopod_kubelet::reserve;
 use std::collections::BTreeMap;
 use std::time::Duration;

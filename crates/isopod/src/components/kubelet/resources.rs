@@ -203,7 +203,7 @@ mod tests {
     fn eviction_thresholds_parse_in_flag_and_file_syntax() {
         let defaults = eviction(&[]).expect("defaults");
         assert_eq!(defaults.len(), 5);
-        let one = (Signal::MemoryAvailable, Value::Amount(200 << 20), 0);
+        let one = (Signal::MemoryAvailable, Value::QuantityString(200 << 20), 0);
         assert_eq!(eviction(&["--eviction-hard=memory.available<200Mi"]), Ok(vec![one]));
         assert_eq!(eviction(&["--eviction-hard="]), Ok(vec![]), "none at all");
         let merged =

@@ -19,7 +19,7 @@ mod simulator;
 
 use futures::future::BoxFuture;
 use isopod_client::leader_election::ElectionOutcome;
-use isopod_client::{Informers, LeaderElectionConfig, LeaderElector};
+use isopod_client::{Client, Informers, LeaderElectionConfig, LeaderElector};
 use tokio_util::sync::CancellationToken;
 
 pub use addresses::IpFamily;
@@ -53,7 +53,7 @@ impl Config {
 /// logged and retried.
 pub fn run(
     config: Config,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {

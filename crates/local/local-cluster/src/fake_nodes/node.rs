@@ -7,7 +7,7 @@ use isopod_api::view::core::{
     Node, NodeAddress, NodeCondition, NodeSpec, NodeStatus, NodeSystemInfo, Taint, TaintEffect,
 };
 use isopod_api::view::meta::{ObjectMeta, OwnerReference};
-use isopod_api::view::{Dict, Time, View};
+use isopod_api::view::{StringMap, Time, View};
 use isopod_api::well_known::FAKE_NODE;
 use jiff::Timestamp;
 
@@ -56,7 +56,7 @@ pub(crate) fn is_surplus(node: &Node, count: u32) -> bool {
 /// A Node to create. It has pod CIDRs already, so that it is not allocated those that real nodes need.
 pub(crate) fn manifest(name: &str, taint: bool, pod_cidrs: &[String]) -> Node {
     let mut node = Node::named("", name);
-    *node.metadata_mut().labels_mut() = Dict::from_iter([
+    *node.metadata_mut().labels_mut() = StringMap::from_iter([
         ("type", "kwok"),
         ("kubernetes.io/hostname", name),
         ("kubernetes.io/os", "linux"),

@@ -11,7 +11,7 @@ use isopod_api::{Value, json};
 const JSON: &str = "application/json";
 
 /// A client that writes as the simulator.
-pub(crate) struct Requests(pub(crate) kube::Client);
+pub(crate) struct Requests(pub(crate) isopod_client::Client);
 
 impl Requests {
     pub(crate) async fn create_node(&self, node: &Node) -> kube::Result<()> {

@@ -8,7 +8,7 @@ use crate::fake_nodes::{Config, node, pod};
 use futures::future::join_all;
 use isopod_api::view::View;
 use isopod_api::view::core::{Node, Pod};
-use isopod_client::{Clock, Informers, ObjectKey, Store, Subscription, SystemClock, WorkQueue};
+use isopod_client::{Client, Clock, Informers, ObjectKey, Store, Subscription, SystemClock, WorkQueue};
 use isopod_rules::node::is_ready;
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ struct Simulator<'a> {
 }
 
 /// Simulates nodes until the future is dropped.
-pub(crate) async fn run(config: &Config, client: kube::Client, informers: &Informers) {
+pub(crate) async fn run(config: &Config, client: Client, informers: &Informers) {
     let (nodes, pods) = (informers.get::<Node>(), informers.get::<Pod>());
     nodes.add_index(BY_IP, node::internal_ips);
     pods.add_index(BY_IP, pod::ips);
@@ -195,8 +195,8 @@ mod tests {
                 Ok::<_, std::convert::Infallible>(http::Response::new(kube::client::Body::empty()))
             }
         });
-        let informers = Informers::new(api.client(), CancellationToken::new());
-        let running = run(&config, kube::Client::new(writes, "d"), &informers);
+        let informers = Informers::new(api.client().into(), CancellationToken::new());
+        let running = run(&config, Client::new(writes, "d"), &informers);
         tokio::time::timeout(LEASE_RENEWAL * 9 / 2, running).await.unwrap_err();
         let [leases, pods] = [0, 1].map(|at| counts[at].load(Ordering::Relaxed));
         assert!(leases >= 5 && pods == WORKERS, "{leases} renewals, {pods} updates of pods");

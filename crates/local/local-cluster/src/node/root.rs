@@ -6,9 +6,10 @@
 use crate::error::Context;
 use crate::layout::fd_path;
 use crate::{HostMount, Result};
+use isopod_dir_tree::open_confined;
 use isopod_host::mounts::Mount;
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat, openat2};
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{Mode, mkdirat};
 use nix::sys::statvfs::{FsFlags, fstatvfs};
@@ -19,8 +20,6 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 pub(super) const NONE: Option<&str> = None;
-/// The kernel asks for another attempt if any mount or rename on the host overlaps the lookup of a `..`.
-const LOOKUP_ATTEMPTS: usize = 100;
 
 /// A root directory. Its methods take absolute paths as the node sees them.
 pub(super) struct Root {
@@ -204,8 +203,7 @@ impl Root {
 
     fn find(&self, path: &Path) -> nix::Result<OwnedFd> {
         let how = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(self.resolve);
-        let mut attempts = (0..LOOKUP_ATTEMPTS).map(|_| openat2(&self.directory, path, how));
-        attempts.find(|found| !matches!(found, Err(Errno::EAGAIN))).unwrap_or(Err(Errno::EAGAIN))
+        open_confined(&self.directory, path, how)
     }
 }
 

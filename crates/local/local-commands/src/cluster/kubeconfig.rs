@@ -6,7 +6,7 @@
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use isopod_api::yaml;
-use isopod_client::{Clock, SystemClock};
+use isopod_client::{Client, Clock, SystemClock};
 use isopod_installation::access;
 use isopod_installation::directories::DATA_DIR;
 use isopod_local_cluster::{ClusterDir, Name, NodeDir, StateDir};
@@ -95,7 +95,7 @@ impl Credentials {
     }
 
     /// A client for the API server that is published on this port.
-    pub(super) fn client(&self, port: u16) -> Result<kube::Client> {
+    pub(super) fn client(&self, port: u16) -> Result<Client> {
         let Leaf { certificate_pem, key_pem } = &self.admin;
         Ok(isopod_client::from_tls(&server_url(port), &self.ca_pem, certificate_pem, key_pem)?)
     }

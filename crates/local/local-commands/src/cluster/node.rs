@@ -228,7 +228,7 @@ fn remove_member(running: &mut Running, node: &NodeSpec) -> Result<()> {
     label.map_or(Ok(()), |label| member(&["remove", label]).map(drop))
 }
 
-async fn delete_node_object(client: &kube::Client, name: &Name) -> Result<()> {
+async fn delete_node_object(client: &isopod_client::Client, name: &Name) -> Result<()> {
     let mut last = None;
     let retried = async {
         loop {

@@ -14,7 +14,7 @@ use jiff::Timestamp;
 const DNS_PORTS: [&str; 2] = [":0035", ":2745"];
 
 /// The API server is ready.
-pub(super) async fn api(client: &kube::Client) -> Result<()> {
+pub(super) async fn api(client: &isopod_client::Client) -> Result<()> {
     let text = admin::text_of(client, "/readyz").await?;
     let first_failure = text.lines().find_map(|line| line.strip_prefix("[-]"));
     ensure!(text.trim() == "ok", "/readyz: {}", first_failure.unwrap_or(text.trim()));
@@ -22,19 +22,23 @@ pub(super) async fn api(client: &kube::Client) -> Result<()> {
 }
 
 /// The object at this path exists.
-pub(super) async fn object(client: &kube::Client, path: &str) -> Result<Value> {
+pub(super) async fn object(client: &isopod_client::Client, path: &str) -> Result<Value> {
     let text = client.request_text(http::Request::get(path).body(Vec::new())?).await?;
     Ok(serde_json::from_str(&text)?)
 }
 
 /// The node has registered.
-pub(super) async fn registered(client: &kube::Client, name: &Name) -> Result<Value> {
+pub(super) async fn registered(client: &isopod_client::Client, name: &Name) -> Result<Value> {
     object(client, &format!("/api/v1/nodes/{}", url_segment(&name.to_string()))).await
 }
 
 /// The node is Ready. That condition outlives a stop, so a node that ran before must also have renewed its lease since
 /// it was `restarted`.
-pub(super) async fn node(client: &kube::Client, name: &Name, restarted: Option<Timestamp>) -> Result<()> {
+pub(super) async fn node(
+    client: &isopod_client::Client,
+    name: &Name,
+    restarted: Option<Timestamp>,
+) -> Result<()> {
     if let Some(restarted) = restarted {
         let path = format!(
             "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/{}",
@@ -48,7 +52,7 @@ pub(super) async fn node(client: &kube::Client, name: &Name, restarted: Option<T
 }
 
 /// The API server reaches the node's kubelet and trusts its certificate, as logs and exec require.
-pub(super) async fn kubelet(client: &kube::Client, name: &Name) -> Result<()> {
+pub(super) async fn kubelet(client: &isopod_client::Client, name: &Name) -> Result<()> {
     let request =
         http::Request::get(format!("/api/v1/nodes/{}/proxy/healthz/ping", url_segment(&name.to_string())))
             .body(Vec::new())?;
@@ -56,7 +60,7 @@ pub(super) async fn kubelet(client: &kube::Client, name: &Name) -> Result<()> {
 }
 
 /// The last of `count` simulated nodes is Ready, and so are the others.
-pub(super) async fn fake_nodes(client: &kube::Client, count: u32) -> Result<()> {
+pub(super) async fn fake_nodes(client: &isopod_client::Client, count: u32) -> Result<()> {
     check_condition(
         &object(client, &format!("/api/v1/nodes/{}", url_segment(&format!("fake-node-{}", count - 1))))
             .await?,

@@ -44,7 +44,7 @@ pub(super) fn is_in(spec: &ClusterSpec) -> bool {
 }
 
 /// Tells tools where the host reaches the registry of a copy, so that they do not push to the original's.
-pub(super) async fn announce_copy(client: kube::Client, spec: &ClusterSpec) -> Result<()> {
+pub(super) async fn announce_copy(client: isopod_client::Client, spec: &ClusterSpec) -> Result<()> {
     let address = address(spec);
     let registry = address.as_ref().and_then(|address| {
         let port = spec

@@ -39,7 +39,7 @@ pub(super) fn require_room(directory: &Path, count: usize) -> Result<()> {
 /// Fails unless `count` nodes that exist can start.
 pub(super) fn require_memory(count: usize) -> Result<()> {
     let needed = NODE_MEMORY_BYTES * count as u64;
-    if let Some(Memory { available_bytes, .. }) = Memory::of_machine() {
+    if let Some(MachineMemory { available_bytes, .. }) = MachineMemory::of_machine() {
         ensure!(
             available_bytes >= needed,
             "not enough memory for {}: {} is needed, and {} is available",
@@ -58,7 +58,7 @@ fn nodes(count: usize) -> String {
 /// Fails if a node of this size would report more capacity than the machine has.
 pub(super) fn require_size(node: &NodeSpec) -> Result<()> {
     let (NodeSize { cpu_millis, memory_bytes }, node) = (node.size, &node.name);
-    if let Some((bytes, Memory { total_bytes, .. })) = memory_bytes.zip(Memory::of_machine()) {
+    if let Some((bytes, MachineMemory { total_bytes, .. })) = memory_bytes.zip(MachineMemory::of_machine()) {
         ensure!(
             bytes <= total_bytes,
             "not enough memory for node {node}: the node's limit is {}, but this machine has {}",
@@ -80,13 +80,13 @@ pub(super) fn require_size(node: &NodeSpec) -> Result<()> {
 
 /// The memory of the machine, or of the container that this process is in.
 #[derive(Debug, PartialEq, Eq)]
-struct Memory {
+struct MachineMemory {
     total_bytes: u64,
     /// Without swapping; includes the page cache.
     available_bytes: u64,
 }
 
-impl Memory {
+impl MachineMemory {
     fn of_machine() -> Option<Self> {
         Self::read(|path| std::fs::read_to_string(path).ok())
     }
@@ -134,7 +134,11 @@ mod tests {
             (&[meminfo, v1], 6000, 1000),
         ] {
             let read = |path: &str| files.iter().find(|file| file.0 == path).map(|file| file.1.to_owned());
-            assert_eq!(Memory::read(read), Some(Memory { total_bytes, available_bytes }), "{files:?}");
+            assert_eq!(
+                MachineMemory::read(read),
+                Some(MachineMemory { total_bytes, available_bytes }),
+                "{files:?}"
+            );
         }
     }
 

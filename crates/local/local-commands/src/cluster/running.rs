@@ -129,7 +129,7 @@ impl<'a> Running<'a> {
     }
 
     /// The admin's client. Fails if the cluster has no quorum.
-    pub(super) fn client(&mut self) -> Result<kube::Client> {
+    pub(super) fn client(&mut self) -> Result<isopod_client::Client> {
         let server = self.require_quorum()?;
         Credentials::read(&self.cluster.node(&server.name))?.client(self.supervisor.status()?.api_port)
     }
@@ -141,7 +141,7 @@ impl<'a> Running<'a> {
         nodes: Vec<NodeSpec>,
         flags: WaitFlags,
         progress: &Progress,
-    ) -> Result<Option<kube::Client>> {
+    ) -> Result<Option<isopod_client::Client>> {
         let nodes = self.start_processes(nodes)?;
         let Some(server) = self.serving_node()? else {
             eprintln!("warning: {}", no_quorum(self.cluster));
@@ -261,7 +261,11 @@ impl Wait<'_, '_> {
     }
 
     /// Creates a token for each role that joins, and gives it to the nodes. `data_dir` is that of a server.
-    async fn hand_out_tokens(&mut self, client: &kube::Client, data_dir: PathBuf) -> Result<Vec<Token>> {
+    async fn hand_out_tokens(
+        &mut self,
+        client: &isopod_client::Client,
+        data_dir: PathBuf,
+    ) -> Result<Vec<Token>> {
         let mut created = Vec::new();
         for role in [Role::Server, Role::Agent] {
             let joining: Vec<_> =
@@ -286,7 +290,7 @@ impl Wait<'_, '_> {
         Ok(created)
     }
 
-    async fn for_nodes(&mut self, client: &kube::Client) -> Result<()> {
+    async fn for_nodes(&mut self, client: &isopod_client::Client) -> Result<()> {
         let (cluster, spec, no_wait) = (self.running.cluster, self.running.spec.clone(), self.flags.no_wait);
         let mut has_dns_service = false;
         let mut has_default_controllers = false;

@@ -34,7 +34,7 @@ struct Cpus(u32);
 
 /// Bytes.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Memory(pub(super) u64);
+pub(super) struct MemorySize(pub(super) u64);
 
 /// The size and labels of nodes.
 #[derive(Args, Debug, Clone)]
@@ -44,7 +44,7 @@ pub(super) struct NodeSettings {
     node_cpus: Option<Cpus>,
     /// Memory limit and capacity of a node, e.g. 512Mi or 2Gi [default: all of this machine's]
     #[arg(long, value_parser = parse_memory, value_name = "SIZE", help_heading = "Nodes")]
-    node_memory: Option<Memory>,
+    node_memory: Option<MemorySize>,
     /// Labels of a node, as KEY=VALUE
     #[arg(long, value_parser = parse_label, value_delimiter = ',', value_name = "LIST", help_heading = "Nodes")]
     node_label: Vec<(String, String)>,
@@ -225,7 +225,7 @@ impl NodeSettings {
     /// Changes what the flags set, and leaves the rest.
     pub(super) fn apply(&self, node: &mut NodeSpec) {
         node.size.cpu_millis = self.node_cpus.map(|Cpus(millis)| millis).or(node.size.cpu_millis);
-        node.size.memory_bytes = self.node_memory.map(|Memory(bytes)| bytes).or(node.size.memory_bytes);
+        node.size.memory_bytes = self.node_memory.map(|MemorySize(bytes)| bytes).or(node.size.memory_bytes);
         node.labels.extend(self.node_label.iter().cloned());
     }
 }
@@ -283,11 +283,11 @@ fn parse_cpus(text: &str) -> Result<Cpus> {
     Ok(Cpus(millis))
 }
 
-pub(super) fn parse_memory(text: &str) -> Result<Memory> {
+pub(super) fn parse_memory(text: &str) -> Result<MemorySize> {
     let bytes = text.parse::<Quantity>().ok().and_then(|quantity| u64::try_from(quantity.value()).ok());
     let bytes = bytes.with_context(|| format!("{text:?} is not a size such as 512Mi or 2Gi"))?;
     ensure!(bytes >= MEMORY_BYTES_MIN, "a node needs at least {}Mi of memory", MEMORY_BYTES_MIN >> 20);
-    Ok(Memory(bytes))
+    Ok(MemorySize(bytes))
 }
 
 pub(super) fn parse_label(text: &str) -> Result<(String, String)> {

@@ -40,7 +40,7 @@ async fn kube_dns_keeps_its_old_ip_when_the_primary_service_cidr_changes() {
         config.service_ip = Some(service_ip.parse().unwrap());
         config.cluster_cidrs.drain(..config.cluster_cidrs.len() - ranges);
         let shutdown = CancellationToken::new();
-        (tokio::spawn(isopod_dns::run(config.clone(), api.client(), shutdown.clone())), shutdown)
+        (tokio::spawn(isopod_dns::run(config.clone(), api.client().into(), shutdown.clone())), shutdown)
     };
     let slice = |name: &str| api.get(SLICES, "kube-system", name).is_some();
     let (old, new) = ("kube-dns-node-1", "kube-dns-node-1-v6");
@@ -98,7 +98,7 @@ async fn server_follows_services_and_publishes_its_endpoint_slice() {
     config.metrics_bind_address = None;
     config.service_ip = Some([10, 43, 0, 10].into());
     let shutdown = CancellationToken::new();
-    let server = tokio::spawn(isopod_dns::run(config, api.client(), shutdown.clone()));
+    let server = tokio::spawn(isopod_dns::run(config, api.client().into(), shutdown.clone()));
 
     let slice = || api.get(SLICES, "kube-system", "kube-dns-node-1");
     becomes("the slice", || std::future::ready(slice().is_some())).await;
@@ -178,7 +178,7 @@ async fn client_over_its_tcp_connection_limit_loses_its_oldest_connection() {
         ..Config::new("node-1", vec![[127, 0, 0, 1].into()])
     };
     let api = FakeApi::default();
-    tokio::spawn(isopod_dns::run(config, api.client(), CancellationToken::new()));
+    tokio::spawn(isopod_dns::run(config, api.client().into(), CancellationToken::new()));
     let at = listening.wait_for(|at| !at.is_empty()).await.unwrap()[0];
     // The clock stands still while a blocking task runs, so no timeout closes a connection.
     tokio::time::pause();
@@ -215,7 +215,7 @@ async fn on_a_public_address() {
     let status = json!({"addresses": [{"type": "InternalIP", "address": "192.0.2.2"}]});
     api.put("api/v1/nodes", json!({"metadata": {"name": "node-2"}, "status": status}));
     let shutdown = CancellationToken::new();
-    let nodes = Informers::new(api.client(), shutdown.clone()).get();
+    let nodes = Informers::new(api.client().into(), shutdown.clone()).get();
     let clients = Clients::new(vec!["10.42.0.0/16".parse().unwrap()], Some(nodes.clone()));
     nodes.wait_synced().await;
     let (sender, mut listening) = tokio::sync::watch::channel(Vec::new());
@@ -227,7 +227,7 @@ async fn on_a_public_address() {
         metrics_bind_address: None,
         ..Config::new("node-1", vec![[192, 0, 2, 1].into()])
     };
-    let server = tokio::spawn(isopod_dns::run(config, api.client(), shutdown.clone()));
+    let server = tokio::spawn(isopod_dns::run(config, api.client().into(), shutdown.clone()));
     let at = listening.wait_for(|at| !at.is_empty()).await.unwrap()[0];
 
     let stranger = send_query(&other, "192.0.2.9", at);
@@ -262,7 +262,7 @@ async fn stopping_server_deletes_its_slice_while_another_remains() {
     isopod_testkit::own_process!();
     let api = FakeApi::default();
     let shutdown = CancellationToken::new();
-    let informers = Informers::new(api.client(), shutdown.clone());
+    let informers = Informers::new(api.client().into(), shutdown.clone());
     let labels = json!({"endpointslice.kubernetes.io/managed-by": "isopod-dns"});
     let metadata = json!({"name": "kube-dns-node-2", "namespace": "kube-system", "labels": labels});
     api.put(

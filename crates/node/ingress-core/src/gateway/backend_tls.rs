@@ -2,10 +2,11 @@
 
 use super::conditions::{Condition, Parents};
 use super::references::{GROUP, Referrer, is_core, resolved};
-use crate::item::{Item, Kind, list, text};
+use crate::item::{Item, Kind, non_empty};
 use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::tls::{BackendTls, SubjectAltName, Trust};
-use isopod_api::{Value, json};
+use isopod_api::json;
+use isopod_api::view::gateway::{self, BackendTLSPolicy};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, HashMap};
 
@@ -22,9 +23,9 @@ struct Policy<'a> {
 
 impl<'a> Policy<'a> {
     fn new(item: Item<'a>, referrer: Referrer<'_>) -> Self {
-        let validation = &item.spec()["validation"];
-        let cas = referrer.cas(validation, "InvalidKind");
-        let trust = match (text(validation, "wellKnownCACertificates"), cas.bundle) {
+        let validation = item.view::<BackendTLSPolicy>().spec().validation();
+        let cas = referrer.cas(validation.ca_certificate_refs(), "InvalidKind");
+        let trust = match (non_empty(validation.well_known_ca_certificates()), cas.bundle) {
             (Some("System"), _) => Ok(Trust::System),
             (Some(_), _) => {
                 Err(Condition::no("Accepted", "Invalid", "wellKnownCACertificates must be System"))
@@ -34,21 +35,21 @@ impl<'a> Policy<'a> {
                 Err(Condition::no("Accepted", "NoValidCACertificate", "no CA certificate is valid"))
             }
         };
-        let name = |name: &Value| match text(name, "type") {
-            Some("URI") => SubjectAltName::Uri(text(name, "uri").unwrap_or_default().to_owned()),
-            _ => SubjectAltName::Dns(text(name, "hostname").unwrap_or_default().to_owned()),
+        let name = |name: &gateway::SubjectAltName| match name.type_() {
+            "URI" => SubjectAltName::Uri(name.uri().to_owned()),
+            _ => SubjectAltName::Dns(name.hostname().to_owned()),
         };
         let tls = trust.map(|trust| BackendTls {
-            server_name: text(validation, "hostname").map(str::to_owned),
+            server_name: non_empty(validation.hostname()).map(str::to_owned),
             trust,
-            subject_alt_names: list(validation, "subjectAltNames").iter().map(name).collect(),
+            subject_alt_names: validation.subject_alt_names().iter().map(name).collect(),
             client_certificate: None,
         });
         Self { item, tls, resolved: cas.unresolved.unwrap_or_else(resolved), ancestors: BTreeMap::new() }
     }
 
     fn status(&self, now: Timestamp) -> Option<Status> {
-        let has_options = self.item.spec()["options"].as_object().is_some_and(|options| !options.is_empty());
+        let has_options = !self.item.view::<BackendTLSPolicy>().spec().options().is_empty();
         let mut ancestors = Parents::ancestors(&self.item);
         for ((namespace, name), wins) in self.ancestors.iter().take(ANCESTORS_MAX) {
             let accepted = match &self.tls {
@@ -83,9 +84,18 @@ impl<'a> Policies<'a> {
     pub(super) fn new(items: &[Item<'a>], world: &'a ClusterObjects<'a>, lookup: &'a dyn Lookup) -> Self {
         let mut by_target = HashMap::<_, Vec<_>>::new();
         for (at, item) in items.iter().enumerate() {
-            for target in list(item.spec(), "targetRefs").iter().filter(|target| is_core(target, "Service")) {
-                let name = text(target, "name").unwrap_or_default();
-                by_target.entry((item.namespace(), name, text(target, "sectionName"))).or_default().push(at);
+            for target in item
+                .view::<BackendTLSPolicy>()
+                .spec()
+                .target_refs()
+                .iter()
+                .filter(|target| is_core(target.as_object_reference(), "Service"))
+            {
+                let name = target.name();
+                by_target
+                    .entry((item.namespace(), name, non_empty(target.section_name())))
+                    .or_default()
+                    .push(at);
             }
         }
         let policy =

@@ -6,13 +6,13 @@ use super::gateways::Gateway;
 use super::references::{Referrer, is_core, resolved, unresolved};
 use crate::annotations::access_annotations;
 use crate::endpoints::ports_of;
-use crate::item::{Item, Kind, list, non_empty, port, text};
+use crate::item::{Item, Kind, non_empty, port};
 use crate::ports::Transport;
 use crate::rule::{Split, Target};
 use crate::table::{Backend, Builder, PortName};
 use crate::tls::BackendTls;
-use isopod_api::Value;
 use isopod_api::view::core::{Service, ServiceType};
+use isopod_api::view::gateway::{BackendRef, RouteRule};
 use std::sync::Arc;
 
 /// Resolves the backends of one route, as one Gateway reaches them.
@@ -28,8 +28,8 @@ pub(super) struct Backends<'w, 'a> {
     pub(super) unresolved: Option<Condition>,
 }
 
-pub(super) fn weight(reference: &Value) -> u32 {
-    reference["weight"].as_u64().map_or(1, |weight| u32::try_from(weight).unwrap_or(u32::MAX))
+pub(super) fn weight(reference: &BackendRef) -> u32 {
+    reference.weight().map_or(1, |weight| u32::try_from(weight).unwrap_or(u32::MAX))
 }
 
 impl Backends<'_, '_> {
@@ -39,7 +39,7 @@ impl Backends<'_, '_> {
     }
 
     /// The index of a backend in the table; `None` if it must not be used.
-    pub(super) fn resolve(&mut self, reference: &Value) -> Option<usize> {
+    pub(super) fn resolve(&mut self, reference: &BackendRef) -> Option<usize> {
         match self.backend(reference) {
             Ok(backend) => backend.map(|backend| self.table.backend(backend)),
             Err(condition) => {
@@ -50,13 +50,13 @@ impl Backends<'_, '_> {
     }
 
     /// `Ok(None)` if the fault is in the policy or the Gateway, whose status reports it.
-    fn backend(&mut self, reference: &Value) -> Result<Option<Backend>, Condition> {
-        if !is_core(reference, "Service") {
+    fn backend(&mut self, reference: &BackendRef) -> Result<Option<Backend>, Condition> {
+        if !is_core(reference.as_object_reference(), "Service") {
             return Err(unresolved("InvalidKind", "a backend must be a Service"));
         }
-        let (namespace, name) = self.referrer.permitted("Service", reference)?;
+        let (namespace, name) = self.referrer.permitted("Service", reference.as_object_reference())?;
         let transport = if self.kind == Kind::UdpRoute { Transport::Udp } else { Transport::Tcp };
-        let number = port(&reference["port"]).unwrap_or_default();
+        let number = port(reference.port()).unwrap_or_default();
         let service = self.referrer.lookup.service(namespace, name);
         let service: &Service = service.as_deref().unwrap_or_default();
         // Whoever can write a Service could point an ExternalName at a Service that no ReferenceGrant allows.
@@ -91,20 +91,20 @@ impl Backends<'_, '_> {
     }
 
     /// An access annotation on the route, or on a Service that one of its rules leads to.
-    pub(super) fn access_annotation(&self, rule: &Value) -> Option<String> {
-        let of_service = |reference: &Value| {
-            let namespace = text(reference, "namespace").unwrap_or(self.route.namespace());
-            let service = self.referrer.lookup.service(namespace, text(reference, "name")?)?;
+    pub(super) fn access_annotation(&self, rule: &RouteRule) -> Option<String> {
+        let of_service = |reference: &BackendRef| {
+            let namespace = non_empty(reference.namespace()).unwrap_or(self.route.namespace());
+            let service = self.referrer.lookup.service(namespace, non_empty(reference.name())?)?;
             access_annotations(service.metadata()).next().map(str::to_owned)
         };
         let own = access_annotations(self.route.meta).next().map(str::to_owned);
-        own.or_else(|| list(rule, "backendRefs").iter().find_map(of_service))
+        own.or_else(|| rule.backend_refs().iter().find_map(of_service))
     }
 
     /// The backends of all rules of a TLSRoute, TCPRoute or UDPRoute.
     pub(super) fn of_stream(&mut self) -> Split {
         let mut split = Split::default();
-        for reference in list(self.route.spec(), "rules").iter().flat_map(|rule| list(rule, "backendRefs")) {
+        for reference in self.route.route_spec().rules().iter().flat_map(|rule| rule.backend_refs()) {
             split.add(weight(reference), Target { backend: self.resolve(reference), ..Target::default() });
         }
         split

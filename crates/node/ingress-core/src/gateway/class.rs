@@ -4,8 +4,9 @@ use super::conditions::{Condition, changed, merged};
 use super::dedicated::ServiceType;
 use crate::item::{Item, Kind};
 use crate::objects::Status;
-use isopod_api::json;
 use isopod_api::keys::SERVICE_TYPE;
+use isopod_api::view::View as _;
+use isopod_api::view::gateway::{GatewayClass, GatewayClassStatus, SupportedFeature};
 use jiff::Timestamp;
 
 /// The features of all classes, by the names of the conformance suite.
@@ -54,15 +55,21 @@ pub(super) fn status(class: &Item<'_>, is_experimental: bool, now: Timestamp) ->
         features.extend(EXPERIMENTAL_FEATURES.split(' '));
     }
     features.sort_unstable();
+    let object: &GatewayClass = class.view();
     let accepted = match service_type {
-        _ if class.spec()["parametersRef"].is_object() => {
+        _ if object.spec().parameters_ref().is_set() => {
             Condition::no("Accepted", "InvalidParameters", "parametersRef is not supported")
         }
         Err(invalid) => invalid,
         Ok(_) => Condition::yes("Accepted", "Accepted", "served by isopod"),
     };
-    let mut status = class.data["status"].clone();
-    status["conditions"] = merged(&status["conditions"], &[accepted], &[], class.generation(), now);
-    status["supportedFeatures"] = features.iter().map(|name| json!({"name": name})).collect();
-    changed(Kind::GatewayClass, class, status)
+    let feature = |name: &&str| SupportedFeature::default().with(SupportedFeature::NAME, *name);
+    let mut status = object.status().clone();
+    status
+        .set(
+            GatewayClassStatus::CONDITIONS,
+            merged(object.status().conditions(), &[accepted], &[], class.generation(), now),
+        )
+        .set(GatewayClassStatus::SUPPORTED_FEATURES, Vec::from_iter(features.iter().map(feature)));
+    changed(Kind::GatewayClass, class, status.into_json())
 }

@@ -4,7 +4,6 @@ use crate::endpoints::{load_balancer_addresses, ports_of};
 use crate::item::Item;
 use crate::objects::Lookup;
 use crate::ports::{Owner, Socket};
-use isopod_api::Value;
 use isopod_api::view::core::Service;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -60,19 +59,14 @@ fn service_name(gateway: &str, uid: &str) -> String {
     format!("gateway-{start}-{}{SUFFIX}", uid.get(..8).unwrap_or(uid))
 }
 
-fn strings(map: &Value) -> BTreeMap<String, String> {
-    let entries = map.as_object().into_iter().flatten();
-    entries.filter_map(|(key, value)| Some((key.to_string(), value.as_str()?.to_owned()))).collect()
-}
-
 impl DedicatedGateway {
     pub(super) fn new(gateway: &Item<'_>, service_type: ServiceType, address: Option<IpAddr>) -> Self {
         let uid = gateway.meta.uid().to_owned();
         let mut hasher = DefaultHasher::new();
         (gateway.namespace(), gateway.name(), &uid).hash(&mut hasher);
-        let infrastructure = &gateway.spec()["infrastructure"];
-        let mut labels = strings(&infrastructure["labels"]);
-        let class = gateway.spec()["gatewayClassName"].as_str().unwrap_or_default();
+        let infrastructure = gateway.gateway_spec().infrastructure();
+        let mut labels = infrastructure.labels().to_map();
+        let class = gateway.gateway_spec().gateway_class_name();
         for (label, value) in [("gateway-name", gateway.name()), ("gateway-class-name", class)] {
             if value.len() <= NAME_MAX {
                 labels.insert(format!("gateway.networking.k8s.io/{label}"), value.to_owned());
@@ -86,7 +80,7 @@ impl DedicatedGateway {
             uid,
             service_type,
             labels,
-            annotations: strings(&infrastructure["annotations"]),
+            annotations: infrastructure.annotations().to_map(),
             address,
             sockets: BTreeSet::new(),
         }

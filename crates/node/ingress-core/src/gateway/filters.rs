@@ -2,72 +2,76 @@
 
 use super::backends::Backends;
 use crate::error::RuleError;
-use crate::item::{list, port, text};
+use crate::item::{non_empty, port};
 use crate::policy::{Cors, CorsDialect, Mirror};
 use crate::rule::{Action, HeaderEdits, NewPath, Redirect, Rule, Split, Target};
 use http::{HeaderName, HeaderValue};
-use isopod_api::Value;
+use isopod_api::view::List;
+use isopod_api::view::View as _;
+use isopod_api::view::gateway::{
+    CORSFilter, Filter, Header, HeaderFilter, MirrorFilter, PathModifier, RedirectFilter, RouteRule,
+};
 use std::sync::Arc;
 
 /// Reads `requestHeaderModifier` or `responseHeaderModifier`.
-fn edits(filter: &Value) -> Result<HeaderEdits, RuleError> {
+fn edits(filter: &HeaderFilter) -> Result<HeaderEdits, RuleError> {
     let name = |text: &str| text.parse::<HeaderName>().map_err(|_| RuleError::HeaderName(text.to_owned()));
-    let pairs = |field| {
-        let pair = |header: &Value| {
-            let value = header["value"].as_str().unwrap_or_default();
+    let pairs = |headers: &List<Header>| {
+        let pair = |header: &Header| {
+            let value = header.value();
             let value = HeaderValue::from_str(value).map_err(|_| RuleError::HeaderValue(value.to_owned()))?;
-            Ok((name(text(header, "name").unwrap_or_default())?, value))
+            Ok((name(header.name())?, value))
         };
-        list(filter, field).iter().map(pair).collect::<Result<Vec<_>, RuleError>>()
+        headers.iter().map(pair).collect::<Result<Vec<_>, RuleError>>()
     };
-    let remove = list(filter, "remove").iter().filter_map(Value::as_str).map(name);
-    Ok(HeaderEdits { set: pairs("set")?, add: pairs("add")?, remove: remove.collect::<Result<_, _>>()? })
+    let remove = filter.field(HeaderFilter::REMOVE).iter().map(name);
+    Ok(HeaderEdits {
+        set: pairs(filter.field(HeaderFilter::SET))?,
+        add: pairs(filter.add())?,
+        remove: remove.collect::<Result<_, _>>()?,
+    })
 }
 
-fn path(filter: &Value) -> Option<NewPath> {
-    let path = filter.get("path")?;
-    let value = |field: &str| path[field].as_str().unwrap_or_default().to_owned();
-    match text(path, "type")? {
-        "ReplaceFullPath" => Some(NewPath::Full(value("replaceFullPath"))),
-        _ => Some(NewPath::Prefix(value("replacePrefixMatch"))),
+fn path(path: &PathModifier) -> Option<NewPath> {
+    match non_empty(path.type_())? {
+        "ReplaceFullPath" => Some(NewPath::Full(path.replace_full_path().to_owned())),
+        _ => Some(NewPath::Prefix(path.replace_prefix_match().to_owned())),
     }
 }
 
-fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
-    value.as_u64()?.try_into().ok()
+fn number<T: TryFrom<i64>>(value: Option<i64>) -> Option<T> {
+    value?.try_into().ok()
 }
 
-fn redirect(filter: &Value) -> Redirect {
+fn redirect(filter: &RedirectFilter) -> Redirect {
     Redirect {
-        scheme: text(filter, "scheme").map(str::to_ascii_lowercase),
-        host: text(filter, "hostname").map(str::to_owned),
-        port: port(&filter["port"]),
-        path: path(filter),
-        status: number(&filter["statusCode"]).unwrap_or(302),
+        scheme: non_empty(filter.scheme()).map(str::to_ascii_lowercase),
+        host: non_empty(filter.hostname()).map(str::to_owned),
+        port: port(filter.port()),
+        path: path(filter.path()),
+        status: number(filter.status_code()).unwrap_or(302),
         ..Redirect::default()
     }
 }
 
-fn cors(filter: &Value) -> Cors {
-    let all = |field| Vec::from_iter(list(filter, field).iter().filter_map(Value::as_str).map(str::to_owned));
+fn cors(filter: &CORSFilter) -> Cors {
     Cors {
         dialect: CorsDialect::Gateway,
-        origins: all("allowOrigins"),
-        methods: all("allowMethods").join(", "),
-        headers: all("allowHeaders").join(", "),
-        expose: all("exposeHeaders").join(", "),
-        credentials: filter["allowCredentials"] == true,
-        max_age: number(&filter["maxAge"]).unwrap_or(5),
+        origins: filter.allow_origins().to_strings(),
+        methods: filter.allow_methods().to_strings().join(", "),
+        headers: filter.allow_headers().to_strings().join(", "),
+        expose: filter.expose_headers().to_strings().join(", "),
+        credentials: filter.allow_credentials(),
+        max_age: number(filter.max_age()).unwrap_or(5),
     }
 }
 
 /// `None` if the backend is not resolved; requests are then served without the mirror.
-fn mirror(filter: &Value, backends: &mut Backends<'_, '_>) -> Option<Mirror> {
-    let fraction = &filter["fraction"];
-    let denominator = number(&fraction["denominator"]).unwrap_or(100);
-    let numerator =
-        number(&filter["percent"]).or_else(|| number(&fraction["numerator"])).unwrap_or(denominator);
-    Some(Mirror { backend: backends.resolve(&filter["backendRef"])?, numerator, denominator })
+fn mirror(filter: &MirrorFilter, backends: &mut Backends<'_, '_>) -> Option<Mirror> {
+    let fraction = filter.fraction();
+    let denominator = number(fraction.denominator()).unwrap_or(100);
+    let numerator = number(filter.percent()).or_else(|| number(fraction.numerator())).unwrap_or(denominator);
+    Some(Mirror { backend: backends.resolve(filter.backend_ref())?, numerator, denominator })
 }
 
 /// The filters of a rule or of a backendRef.
@@ -83,21 +87,21 @@ pub(super) struct Filters {
 }
 
 impl Filters {
-    /// Parses the field `filters` of `holder`.
-    pub(super) fn parse(holder: &Value, backends: &mut Backends<'_, '_>) -> Result<Self, RuleError> {
+    pub(super) fn parse(filters: &List<Filter>, backends: &mut Backends<'_, '_>) -> Result<Self, RuleError> {
         let mut parsed = Self::default();
-        for filter in list(holder, "filters") {
-            match text(filter, "type").unwrap_or_default() {
-                "RequestHeaderModifier" => parsed.request = edits(&filter["requestHeaderModifier"])?,
-                "ResponseHeaderModifier" => parsed.response = edits(&filter["responseHeaderModifier"])?,
+        for filter in filters {
+            match filter.type_() {
+                "RequestHeaderModifier" => parsed.request = edits(filter.request_header_modifier())?,
+                "ResponseHeaderModifier" => parsed.response = edits(filter.response_header_modifier())?,
                 "URLRewrite" => {
-                    let rewrite = &filter["urlRewrite"];
-                    parsed.host = text(rewrite, "hostname").and_then(|host| HeaderValue::from_str(host).ok());
-                    parsed.path = path(rewrite);
+                    let rewrite = filter.url_rewrite();
+                    parsed.host =
+                        non_empty(rewrite.hostname()).and_then(|host| HeaderValue::from_str(host).ok());
+                    parsed.path = path(rewrite.path());
                 }
-                "RequestRedirect" => parsed.redirect = Some(redirect(&filter["requestRedirect"])),
-                "RequestMirror" => parsed.mirrors.extend(mirror(&filter["requestMirror"], backends)),
-                "CORS" => parsed.cors = Some(Arc::new(cors(&filter["cors"]))),
+                "RequestRedirect" => parsed.redirect = Some(redirect(filter.request_redirect())),
+                "RequestMirror" => parsed.mirrors.extend(mirror(filter.request_mirror(), backends)),
+                "CORS" => parsed.cors = Some(Arc::new(cors(filter.cors()))),
                 other => return Err(RuleError::Filter(other.to_owned())),
             }
         }
@@ -118,7 +122,7 @@ impl Filters {
 
 /// Whether a rule or one of its backends has a filter that may restrict access: `ExternalAuth`, `ExtensionRef`, or one
 /// that is not known here.
-pub(super) fn may_restrict(rule: &Value) -> bool {
+pub(super) fn may_restrict(rule: &RouteRule) -> bool {
     const HARMLESS: [&str; 6] = [
         "RequestHeaderModifier",
         "ResponseHeaderModifier",
@@ -127,7 +131,7 @@ pub(super) fn may_restrict(rule: &Value) -> bool {
         "RequestMirror",
         "CORS",
     ];
-    let holders = std::iter::once(rule).chain(list(rule, "backendRefs"));
-    let mut filters = holders.flat_map(|holder| list(holder, "filters"));
-    filters.any(|filter| !HARMLESS.contains(&text(filter, "type").unwrap_or_default()))
+    let of_backends = rule.backend_refs().iter().flat_map(|backend| backend.filters());
+    let mut filters = rule.filters().iter().chain(of_backends);
+    filters.any(|filter| !HARMLESS.contains(&filter.type_()))
 }

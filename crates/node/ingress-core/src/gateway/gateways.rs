@@ -7,12 +7,13 @@ use super::listeners::Listener;
 use super::references::{Referrer, resolved, unresolved};
 use crate::acme::{self, Application, Requests};
 use crate::claims::Claim;
-use crate::item::{Item, Kind, list, text};
+use crate::item::{Item, Kind, non_empty};
 use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::ports::{Owner, Socket};
 use crate::table::Builder;
 use crate::tls::Secret;
-use isopod_api::{Value, json};
+use isopod_api::view::View as _;
+use isopod_api::view::gateway::{self, Address, GatewaySpec, GatewayStatus, ListenerStatus};
 use jiff::Timestamp;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -39,16 +40,17 @@ pub(super) struct Gateway<'a> {
 }
 
 /// The addresses in `spec.addresses` that have a value.
-fn requested_addresses(spec: &Value) -> Result<Vec<IpAddr>, Condition> {
+fn requested_addresses(spec: &GatewaySpec) -> Result<Vec<IpAddr>, Condition> {
     let unsupported =
         || Condition::no("Accepted", "UnsupportedAddress", "only IP addresses can be requested");
     let mut requested = Vec::new();
-    for address in list(spec, "addresses") {
-        if text(address, "type").is_some_and(|kind| kind != "IPAddress") {
+    for address in spec.addresses() {
+        if non_empty(address.type_()).is_some_and(|kind| kind != "IPAddress") {
             return Err(unsupported());
         }
-        requested
-            .extend(text(address, "value").map(str::parse::<IpAddr>).transpose().map_err(|_| unsupported())?);
+        requested.extend(
+            non_empty(address.value()).map(str::parse::<IpAddr>).transpose().map_err(|_| unsupported())?,
+        );
     }
     Ok(requested)
 }
@@ -60,16 +62,16 @@ impl<'a> Gateway<'a> {
         world: &'a ClusterObjects<'a>,
         lookup: &'a dyn Lookup,
     ) -> Self {
-        let spec = item.spec();
+        let spec = item.gateway_spec();
         let referrer = Referrer::new(Kind::Gateway, &item, world, lookup);
         let (service_type, requested) = (service_type(class), requested_addresses(spec));
-        let parameters = spec.pointer("/infrastructure/parametersRef").map(|_| {
+        let parameters = spec.infrastructure().parameters_ref().if_set().map(|_| {
             Condition::no("Accepted", "InvalidParameters", "infrastructure.parametersRef is not supported")
         });
         let refused = parameters.or_else(|| service_type.clone().and(requested.clone()).err());
         let requested = requested.unwrap_or_default();
         let dedicated = |service_type| DedicatedGateway::new(&item, service_type, requested.first().copied());
-        let client_certificate = spec.pointer("/tls/backend/clientCertificateRef");
+        let client_certificate = spec.tls().backend().client_certificate_ref().if_set();
         let mut gateway = Self {
             item,
             dedicated: service_type.ok().flatten().map(dedicated),
@@ -94,10 +96,11 @@ impl<'a> Gateway<'a> {
         lookup: &'a dyn Lookup,
     ) {
         let (kind, parent) = set.map_or((Kind::Gateway, self.item), |at| (Kind::ListenerSet, self.sets[at]));
-        let gateway = (Referrer::new(Kind::Gateway, &self.item, world, lookup), self.item.spec());
+        let gateway = (Referrer::new(Kind::Gateway, &self.item, world, lookup), self.item.gateway_spec());
         let owner = self.dedicated.as_ref().map_or(Owner::Shared, |dedicated| dedicated.owner);
         let claim = Arc::new(Claim::of_listeners(&parent, set.map(|_| self.item.namespace())));
-        for spec in list(parent.spec(), "listeners") {
+        // A ListenerSet has its listeners, and their statuses, where a Gateway has them.
+        for spec in parent.gateway_spec().listeners() {
             let mut listener = Listener::new(
                 spec,
                 owner,
@@ -170,9 +173,9 @@ impl<'a> Gateway<'a> {
     }
 
     /// `status.listeners` of one of its ListenerSets, or its own.
-    pub(super) fn listener_statuses(&self, set: Option<usize>, now: Timestamp) -> Value {
+    pub(super) fn listener_statuses(&self, set: Option<usize>, now: Timestamp) -> Vec<ListenerStatus> {
         let parent = set.map_or(&self.item, |at| &self.sets[at]);
-        let known = list(&parent.data["status"], "listeners");
+        let known = parent.view::<gateway::Gateway>().status().listeners();
         let status = |listener: &Listener<'_>| {
             listener.status(known, self.pending(listener).as_deref(), parent.generation(), now)
         };
@@ -217,21 +220,27 @@ impl<'a> Gateway<'a> {
     }
 
     pub(super) fn status(&self, now: Timestamp) -> Option<Status> {
-        let mut status = self.item.data["status"].clone();
+        let mut status = self.item.view::<gateway::Gateway>().status().clone();
         let generation = self.item.generation();
-        status["conditions"] =
-            merged(&status["conditions"], &self.conditions(), &[INSECURE], generation, now);
+        let conditions = merged(status.conditions(), &self.conditions(), &[INSECURE], generation, now);
         let addresses: BTreeSet<&String> = self.addresses.values().flatten().collect();
         let kind =
             |address: &str| if isopod_api::ip::parse(address).is_some() { "IPAddress" } else { "Hostname" };
         let addresses = addresses.into_iter().take(ADDRESSES_MAX);
-        status["addresses"] = addresses.map(|at| json!({"type": kind(at), "value": at})).collect();
-        status["listeners"] = self.listener_statuses(None, now);
+        let address =
+            |at: &String| Address::default().with(Address::TYPE, kind(at)).with(Address::VALUE, at.as_str());
+        status
+            .set(GatewayStatus::CONDITIONS, conditions)
+            .set(GatewayStatus::ADDRESSES, Vec::from_iter(addresses.map(address)))
+            .set(GatewayStatus::LISTENERS, self.listener_statuses(None, now));
         // CRDs without ListenerSets would drop the field, which would then look like a change at every sync.
-        if !self.sets.is_empty() || status.get("attachedListenerSets").is_some() {
+        if !self.sets.is_empty() || status.attached_listener_sets().is_some() {
             let is_attached = |at: &usize| self.listeners_of(Some(*at)).any(|listener| listener.served);
-            status["attachedListenerSets"] = (0..self.sets.len()).filter(is_attached).count().into();
+            status.set(
+                GatewayStatus::ATTACHED_LISTENER_SETS,
+                i64::try_from((0..self.sets.len()).filter(is_attached).count()).ok(),
+            );
         }
-        changed(Kind::Gateway, &self.item, status)
+        changed(Kind::Gateway, &self.item, status.into_json())
     }
 }

@@ -3,17 +3,18 @@
 use super::conditions::{Condition, changed, merged};
 use super::gateways::Gateway;
 use super::references::{GROUP, selects};
-use crate::item::{Item, Kind, text};
+use crate::item::{Item, Kind, non_empty};
 use crate::objects::{ClusterObjects, Lookup, Status};
-use isopod_api::Value;
+use isopod_api::view::View as _;
+use isopod_api::view::gateway::{ListenerSet, ListenerSetStatus, ListenerStatus, ObjectReference};
 use jiff::Timestamp;
 
 /// Whether a parentRef in `namespace` names an object of the Gateway API.
-pub(super) fn names(parent: &Value, namespace: &str, kind: Kind, item: &Item<'_>) -> bool {
-    text(parent, "name") == Some(item.name())
-        && text(parent, "namespace").unwrap_or(namespace) == item.namespace()
-        && text(parent, "kind").unwrap_or("Gateway") == kind.name()
-        && text(parent, "group").is_none_or(|group| group == GROUP)
+pub(super) fn names(parent: &ObjectReference, namespace: &str, kind: Kind, item: &Item<'_>) -> bool {
+    parent.name() == item.name()
+        && non_empty(parent.namespace()).unwrap_or(namespace) == item.namespace()
+        && non_empty(parent.kind()).unwrap_or("Gateway") == kind.name()
+        && non_empty(parent.group()).is_none_or(|group| group == GROUP)
 }
 
 fn rejected_conditions(reason: &'static str, text: &str) -> [Condition; 2] {
@@ -28,9 +29,9 @@ pub(super) fn attach<'a>(
     lookup: &'a dyn Lookup,
     now: Timestamp,
 ) -> Option<Status> {
-    let parent = &set.spec()["parentRef"];
+    let parent = set.view::<ListenerSet>().spec().parent_ref();
     let gateway = gateways.iter_mut().find(|one| names(parent, set.namespace(), Kind::Gateway, &one.item))?;
-    let allowed = &gateway.item.spec()["allowedListeners"]["namespaces"];
+    let allowed = gateway.item.gateway_spec().allowed_listeners().namespaces();
     if selects(allowed, "None", gateway.item.namespace(), set.namespace(), lookup) {
         gateway.sets.push(set);
         gateway.add_listeners(Some(gateway.sets.len() - 1), world, lookup);
@@ -38,14 +39,19 @@ pub(super) fn attach<'a>(
     }
     let conditions =
         rejected_conditions("NotAllowed", "the Gateway's allowedListeners excludes this ListenerSet");
-    status(&set, &conditions, Value::Array(Vec::new()), now)
+    status(&set, &conditions, Vec::new(), now)
 }
 
-fn status(set: &Item<'_>, conditions: &[Condition], listeners: Value, now: Timestamp) -> Option<Status> {
-    let mut status = set.data["status"].clone();
-    status["conditions"] = merged(&status["conditions"], conditions, &[], set.generation(), now);
-    status["listeners"] = listeners;
-    changed(Kind::ListenerSet, set, status)
+fn status(
+    set: &Item<'_>,
+    conditions: &[Condition],
+    listeners: Vec<ListenerStatus>,
+    now: Timestamp,
+) -> Option<Status> {
+    let mut status = set.view::<ListenerSet>().status().clone();
+    let conditions = merged(status.conditions(), conditions, &[], set.generation(), now);
+    status.set(ListenerSetStatus::CONDITIONS, conditions).set(ListenerSetStatus::LISTENERS, listeners);
+    changed(Kind::ListenerSet, set, status.into_json())
 }
 
 fn conditions(gateway: &Gateway<'_>, set: usize) -> [Condition; 2] {

@@ -6,13 +6,18 @@ use crate::access::Access;
 use crate::claims::{Claim, Standing};
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
-use crate::item::{Kind, list, port, text};
+use crate::item::{Kind, non_empty, port};
 use crate::objects::Lookup;
 use crate::ports::{Owner, Port, Socket, Transport};
 use crate::routes::Routes;
 use crate::table::Builder;
 use crate::tls::{Certificate, ClientValidation, Secret, TlsMode};
-use isopod_api::{Value, json};
+use isopod_api::json;
+use isopod_api::view::List;
+use isopod_api::view::View as _;
+use isopod_api::view::gateway::{
+    self, FrontendTLSValidation, GatewaySpec, ListenerStatus, ListenerTLS, Namespaces, RouteGroupKind,
+};
 use jiff::Timestamp;
 use std::sync::Arc;
 
@@ -26,9 +31,9 @@ pub(super) enum Protocol {
 }
 
 impl Protocol {
-    fn parse(listener: &Value) -> Result<Self, &'static str> {
-        let is_passthrough = text(&listener["tls"], "mode") == Some("Passthrough");
-        match text(listener, "protocol").unwrap_or_default() {
+    fn parse(listener: &gateway::Listener) -> Result<Self, &'static str> {
+        let is_passthrough = listener.tls().mode() == "Passthrough";
+        match listener.protocol() {
             _ if has_legacy_validation(listener) => {
                 Err("frontendValidation is not supported; use the Gateway's tls.frontend")
             }
@@ -54,15 +59,15 @@ impl Protocol {
 }
 
 /// Whether a listener has the field for client certificates of earlier experimental releases.
-fn has_legacy_validation(listener: &Value) -> bool {
-    listener["tls"].get("frontendValidation").is_some()
+fn has_legacy_validation(listener: &gateway::Listener) -> bool {
+    listener.tls().frontend_validation().is_set()
 }
 
 /// The field `validation` of a Gateway's `tls.frontend` that applies to a port.
-fn frontend_validation(gateway: &Value, number: u16) -> Option<&Value> {
-    let frontend = &gateway["tls"]["frontend"];
-    let own = list(frontend, "perPort").iter().find(|entry| port(&entry["port"]) == Some(number));
-    own.map_or(&frontend["default"], |entry| &entry["tls"]).get("validation")
+fn frontend_validation(gateway: &GatewaySpec, number: u16) -> Option<&FrontendTLSValidation> {
+    let frontend = gateway.tls().frontend();
+    let own = frontend.per_port().iter().find(|entry| port(entry.port()) == Some(number));
+    own.map_or(frontend.default(), |entry| entry.tls()).validation().if_set()
 }
 
 pub(super) struct Listener<'a> {
@@ -75,7 +80,7 @@ pub(super) struct Listener<'a> {
     pub(super) set: Option<usize>,
     /// The route kinds that it accepts.
     kinds: Vec<Kind>,
-    route_namespaces: &'a Value,
+    route_namespaces: &'a Namespaces,
     /// The namespace of its Gateway or ListenerSet.
     pub(super) namespace: &'a str,
     /// The claim of that object.
@@ -96,35 +101,35 @@ pub(super) struct Listener<'a> {
 impl<'a> Listener<'a> {
     /// `parent` is the Gateway or ListenerSet that has `spec`; `gateway` is the Gateway, with its spec.
     pub(super) fn new(
-        spec: &'a Value,
+        spec: &'a gateway::Listener,
         owner: Owner,
         parent: Referrer<'a>,
-        gateway: (Referrer<'_>, &Value),
+        gateway: (Referrer<'_>, &GatewaySpec),
         claim: Arc<Claim>,
     ) -> Self {
         let parsed = Protocol::parse(spec);
         let protocol = parsed.ok();
         let transport = if protocol == Some(Protocol::Udp) { Transport::Udp } else { Transport::Tcp };
         let mut listener = Self {
-            name: text(spec, "name").unwrap_or_default(),
-            socket: Socket {
-                port: Port { owner, number: port(&spec["port"]).unwrap_or_default() },
-                transport,
-            },
+            name: spec.name(),
+            socket: Socket { port: Port { owner, number: port(spec.port()).unwrap_or_default() }, transport },
             protocol,
-            host: Pattern::parse(text(spec, "hostname")),
+            host: Pattern::parse(non_empty(spec.hostname())),
             set: None,
             kinds: Vec::new(),
-            route_namespaces: &spec["allowedRoutes"]["namespaces"],
+            route_namespaces: spec.allowed_routes().namespaces(),
             namespace: parent.namespace,
             claim,
             certificates: Vec::new(),
-            own_secret: list(&spec["tls"], "certificateRefs")
+            own_secret: spec
+                .tls()
+                .certificate_refs()
                 .first()
                 .filter(|to| {
-                    is_core(to, "Secret") && text(to, "namespace").is_none_or(|own| own == parent.namespace)
+                    is_core(to, "Secret")
+                        && non_empty(to.namespace()).is_none_or(|own| own == parent.namespace)
                 })
-                .and_then(|to| text(to, "name")),
+                .and_then(|to| non_empty(to.name())),
             checks_clients: has_legacy_validation(spec),
             client_validation: None,
             accepted: Condition::yes("Accepted", "Accepted", "the listener is valid"),
@@ -136,13 +141,13 @@ impl<'a> Listener<'a> {
         match parsed {
             Ok(protocol) => {
                 if listener.terminates_tls() {
-                    listener.resolve_certificates(&spec["tls"], parent);
+                    listener.resolve_certificates(spec.tls(), parent);
                 }
                 let validation = frontend_validation(gateway.1, listener.socket.port.number);
                 if let Some(validation) = validation.filter(|_| protocol == Protocol::Https) {
                     listener.resolve_validation(validation, gateway.0);
                 }
-                listener.choose_kinds(protocol, list(&spec["allowedRoutes"], "kinds"));
+                listener.choose_kinds(protocol, spec.allowed_routes().kinds());
             }
             Err(why) => listener.reject("UnsupportedProtocol", why),
         }
@@ -164,9 +169,9 @@ impl<'a> Listener<'a> {
         }
     }
 
-    fn resolve_certificates(&mut self, tls: &Value, parent: Referrer<'_>) {
+    fn resolve_certificates(&mut self, tls: &ListenerTLS, parent: Referrer<'_>) {
         const INVALID: &str = "InvalidCertificateRef";
-        let found = match list(tls, "certificateRefs") {
+        let found = match tls.certificate_refs().as_slice() {
             [] => Err(unresolved(INVALID, "certificateRefs is empty")),
             references => references.iter().map(|reference| parent.certificate(reference, INVALID)).collect(),
         };
@@ -176,11 +181,11 @@ impl<'a> Listener<'a> {
         }
     }
 
-    fn resolve_validation(&mut self, validation: &Value, gateway: Referrer<'_>) {
-        let cas = gateway.cas(validation, "InvalidCACertificateKind");
+    fn resolve_validation(&mut self, validation: &FrontendTLSValidation, gateway: Referrer<'_>) {
+        let cas = gateway.cas(validation.ca_certificate_refs(), "InvalidCACertificateKind");
         self.checks_clients = true;
         self.report(cas.unresolved);
-        let required = text(validation, "mode") != Some("AllowInsecureFallback");
+        let required = validation.mode() != "AllowInsecureFallback";
         match cas.bundle {
             Some(ca) => self.client_validation = Some(ClientValidation { ca, required }),
             None => {
@@ -189,10 +194,9 @@ impl<'a> Listener<'a> {
         }
     }
 
-    fn choose_kinds(&mut self, protocol: Protocol, allowed_kinds: &[Value]) {
-        let names = |entry: &Value, kind: Kind| {
-            text(entry, "group").is_none_or(|group| group == GROUP)
-                && text(entry, "kind") == Some(kind.name())
+    fn choose_kinds(&mut self, protocol: Protocol, allowed_kinds: &List<RouteGroupKind>) {
+        let names = |entry: &RouteGroupKind, kind: Kind| {
+            non_empty(entry.group()).is_none_or(|group| group == GROUP) && entry.kind() == kind.name()
         };
         let possible = protocol.route_kinds().iter().copied();
         self.kinds = possible
@@ -289,11 +293,11 @@ impl<'a> Listener<'a> {
     /// Its entry in `status.listeners`, of which `known` are the present ones. `pending` says why it has no address.
     pub(super) fn status(
         &self,
-        known: &[Value],
+        known: &List<ListenerStatus>,
         pending: Option<&str>,
         generation: i64,
         now: Timestamp,
-    ) -> Value {
+    ) -> ListenerStatus {
         let conflicted = match self.conflict {
             Some(reason) => {
                 Condition::yes("Conflicted", reason, "another listener of the Gateway has the same port")
@@ -308,15 +312,15 @@ impl<'a> Listener<'a> {
             (true, None) => Condition::yes("Programmed", "Programmed", "the listener is served"),
         };
         let wanted = [self.accepted.clone(), self.resolved.clone(), conflicted, programmed];
-        let before = known.iter().find(|known| known["name"] == self.name);
-        let before = before.map_or(&Value::Null, |before| &before["conditions"]);
+        let before = known.iter().find(|known| known.name() == self.name);
+        let before = before.map(ListenerStatus::conditions).unwrap_or_default();
         let kinds: Vec<_> =
             self.kinds.iter().map(|kind| json!({"group": GROUP, "kind": kind.name()})).collect();
-        json!({
+        ListenerStatus::from_json(json!({
             "name": self.name,
             "supportedKinds": kinds,
             "attachedRoutes": self.attached_routes,
             "conditions": merged(before, &wanted, &[], generation, now),
-        })
+        }))
     }
 }

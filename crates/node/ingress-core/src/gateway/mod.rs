@@ -19,7 +19,7 @@ pub use dedicated::{DedicatedGateway, ServiceType};
 
 use crate::acme::Requests;
 use crate::classes::is_our_gateway_class;
-use crate::item::{Item, Kind, text};
+use crate::item::{Item, Kind};
 use crate::matching;
 use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::table::Builder;
@@ -67,7 +67,7 @@ impl<'a> Gateways<'a> {
             .filter_map(|class| class::status(class, world.has_experimental_channel, now))
             .collect();
         let gateway = |item: Item<'_>| {
-            classes.iter().find(|class| Some(class.name()) == text(item.spec(), "gatewayClassName")).copied()
+            classes.iter().find(|class| class.name() == item.gateway_spec().gateway_class_name()).copied()
         };
         let mut gateways: Vec<_> = oldest_first(&world.gateways)
             .into_iter()

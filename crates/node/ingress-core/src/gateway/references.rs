@@ -1,10 +1,12 @@
 //! References to certificates and CAs, and the ReferenceGrants that permit them across namespaces.
 
 use super::conditions::Condition;
-use crate::item::{Item, Kind, list, text};
+use crate::item::{Item, Kind, non_empty};
 use crate::objects::{ClusterObjects, Lookup};
 use crate::tls::{CaBundle, CaKind, Secret};
-use isopod_api::Value;
+use isopod_api::view::List;
+use isopod_api::view::View as _;
+use isopod_api::view::gateway::{Namespaces, ObjectReference, ReferenceGrant};
 use isopod_rules::messages::ingress::NO_GRANT;
 
 pub(super) const GROUP: &str = "gateway.networking.k8s.io";
@@ -35,25 +37,24 @@ pub(super) fn resolved() -> Condition {
 }
 
 /// Whether a reference names that kind of the core group, which is the default.
-pub(super) fn is_core(reference: &Value, kind: &str) -> bool {
-    text(reference, "group").is_none() && text(reference, "kind").is_none_or(|named| named == kind)
+pub(super) fn is_core(reference: &ObjectReference, kind: &str) -> bool {
+    reference.group().is_empty() && non_empty(reference.kind()).is_none_or(|named| named == kind)
 }
 
 /// Whether `namespaces`, a field of an object in namespace `own`, selects a namespace.
 pub(super) fn selects(
-    namespaces: &Value,
+    namespaces: &Namespaces,
     default: &str,
     own: &str,
     namespace: &str,
     lookup: &dyn Lookup,
 ) -> bool {
-    match text(namespaces, "from").unwrap_or(default) {
+    match non_empty(namespaces.from()).unwrap_or(default) {
         "All" => true,
         "Same" => namespace == own,
         "Selector" => {
-            let selector = &namespaces["selector"];
-            selector.is_object()
-                && isopod_rules::labels::matches(selector.view(), &lookup.namespace_labels(namespace))
+            let selector = namespaces.selector();
+            selector.is_set() && isopod_rules::labels::matches(selector, &lookup.namespace_labels(namespace))
         }
         _ => false,
     }
@@ -73,27 +74,27 @@ impl<'w> Referrer<'w> {
     pub(super) fn permitted<'v>(
         &self,
         kind: &str,
-        reference: &'v Value,
+        reference: &'v ObjectReference,
     ) -> Result<(&'v str, &'v str), Condition>
     where
         'w: 'v,
     {
-        let name = text(reference, "name").unwrap_or_default();
-        let namespace = text(reference, "namespace").unwrap_or(self.namespace);
-        let is_source = |source: &Value| {
-            text(source, "group") == Some(GROUP)
-                && text(source, "kind") == Some(self.kind.name())
-                && text(source, "namespace") == Some(self.namespace)
+        let name = reference.name();
+        let namespace = non_empty(reference.namespace()).unwrap_or(self.namespace);
+        let is_source = |source: &ObjectReference| {
+            source.group() == GROUP
+                && source.kind() == self.kind.name()
+                && source.namespace() == self.namespace
         };
-        let is_target = |target: &Value| {
-            text(target, "group").is_none()
-                && text(target, "kind") == Some(kind)
-                && text(target, "name").is_none_or(|only| only == name)
+        let is_target = |target: &ObjectReference| {
+            target.group().is_empty()
+                && target.kind() == kind
+                && non_empty(target.name()).is_none_or(|only| only == name)
         };
         let permits = |grant: &Item<'_>| {
             grant.namespace() == namespace
-                && list(grant.spec(), "from").iter().any(is_source)
-                && list(grant.spec(), "to").iter().any(is_target)
+                && grant.view::<ReferenceGrant>().spec().from().iter().any(is_source)
+                && grant.view::<ReferenceGrant>().spec().to().iter().any(is_target)
         };
         if namespace == self.namespace || self.grants.iter().any(permits) {
             return Ok((namespace, name));
@@ -102,7 +103,11 @@ impl<'w> Referrer<'w> {
     }
 
     /// Resolves a reference to a certificate and its key; `invalid` is the reason if there is none.
-    pub(super) fn certificate(&self, reference: &Value, invalid: &'static str) -> Result<Secret, Condition> {
+    pub(super) fn certificate(
+        &self,
+        reference: &ObjectReference,
+        invalid: &'static str,
+    ) -> Result<Secret, Condition> {
         if !is_core(reference, "Secret") {
             return Err(unresolved(invalid, "a certificate must be in a Secret"));
         }
@@ -117,8 +122,8 @@ impl<'w> Referrer<'w> {
     }
 
     /// Resolves `caCertificateRefs`; `invalid_kind` is the reason for a reference to another kind of object.
-    pub(super) fn cas(&self, validation: &Value, invalid_kind: &'static str) -> ResolvedCas {
-        let one = |reference: &Value| {
+    pub(super) fn cas(&self, references: &List<ObjectReference>, invalid_kind: &'static str) -> ResolvedCas {
+        let one = |reference: &ObjectReference| {
             let (kind, kind_name) = [(CaKind::ConfigMap, "ConfigMap"), (CaKind::Secret, "Secret")]
                 .into_iter()
                 .find(|(_, name)| is_core(reference, name))
@@ -132,7 +137,7 @@ impl<'w> Referrer<'w> {
                 unresolved("InvalidCACertificateRef", &text)
             })
         };
-        let all: Vec<_> = list(validation, "caCertificateRefs").iter().map(one).collect();
+        let all: Vec<_> = references.iter().map(one).collect();
         let found: Vec<&str> = all.iter().flatten().map(|bundle| &*bundle.0).collect();
         let bundle = (!found.is_empty()).then(|| CaBundle(found.join("\n").into()));
         ResolvedCas { bundle, unresolved: all.into_iter().find_map(Result::err) }

@@ -11,14 +11,15 @@ use super::rules::ParsedRules;
 use crate::claims::{Claim, Claims, Standing};
 use crate::error::RuleError;
 use crate::hosts::Pattern;
-use crate::item::{Item, Kind, list, port, text};
+use crate::item::{Item, Kind, non_empty, port};
 use crate::objects::{ClusterObjects, Lookup, Status};
 use crate::rule::Split;
 use crate::table::Builder;
 use crate::tls::{TlsMode, TlsStream};
 use crate::warning::HostProblem;
-use isopod_api::Value;
 use isopod_api::keys::HOST_CONFLICT;
+use isopod_api::view::View as _;
+use isopod_api::view::gateway::ParentReference;
 use jiff::Timestamp;
 use std::sync::Arc;
 
@@ -46,10 +47,18 @@ fn accept() -> Condition {
 }
 
 /// The indices of the Gateway that a parentRef leads to, and of the ListenerSet if it names one.
-fn find_parent(gateways: &[Gateway<'_>], parent: &Value, namespace: &str) -> Option<(usize, Option<usize>)> {
+fn find_parent(
+    gateways: &[Gateway<'_>],
+    parent: &ParentReference,
+    namespace: &str,
+) -> Option<(usize, Option<usize>)> {
     gateways.iter().enumerate().find_map(|(at, gateway)| {
-        let set = gateway.sets.iter().position(|set| names(parent, namespace, Kind::ListenerSet, set));
-        (set.is_some() || names(parent, namespace, Kind::Gateway, &gateway.item)).then_some((at, set))
+        let set = gateway
+            .sets
+            .iter()
+            .position(|set| names(parent.as_object_reference(), namespace, Kind::ListenerSet, set));
+        (set.is_some() || names(parent.as_object_reference(), namespace, Kind::Gateway, &gateway.item))
+            .then_some((at, set))
     })
 }
 
@@ -57,12 +66,12 @@ fn find_parent(gateways: &[Gateway<'_>], parent: &Value, namespace: &str) -> Opt
 fn attachments(
     kind: Kind,
     route: &Item<'_>,
-    parent: &Value,
+    parent: &ParentReference,
     listeners: &[Listener<'_>],
     set: Option<usize>,
     lookup: &dyn Lookup,
 ) -> Result<Vec<Attachment>, Condition> {
-    let (section, number) = (text(parent, "sectionName"), port(&parent["port"]));
+    let (section, number) = (non_empty(parent.section_name()), port(parent.port()));
     let is_named = |(_, listener): &(usize, &Listener<'_>)| {
         listener.set == set
             && section.is_none_or(|name| name == listener.name)
@@ -79,9 +88,9 @@ fn attachments(
             "the listener's protocol or allowedRoutes excludes this route",
         ));
     }
-    let hosts: Vec<_> = match list(route.spec(), "hostnames") {
+    let hosts: Vec<_> = match route.route_spec().hostnames().as_slice() {
         [] => vec![Pattern::Any],
-        hosts => hosts.iter().map(|host| Pattern::parse(host.as_str())).collect(),
+        hosts => hosts.iter().map(|host| Pattern::parse(host.get())).collect(),
     };
     let common =
         |listener: &Listener<'_>| hosts.iter().filter_map(|host| host.common(&listener.host)).collect();
@@ -101,7 +110,7 @@ pub(super) fn claim(
     lookup: &dyn Lookup,
     claims: &mut Claims,
 ) {
-    for parent in list(route.spec(), "parentRefs") {
+    for parent in route.route_spec().parent_refs() {
         let Some((gateway, set)) = find_parent(gateways, parent, route.namespace()) else { continue };
         let listeners = &gateways[gateway].listeners;
         for (at, hosts) in attachments(kind, route, parent, listeners, set, lookup).unwrap_or_default() {
@@ -118,7 +127,7 @@ impl<'a> RouteAttacher<'_, 'a> {
     /// Attaches a route to those of its parents that this controller manages. Older routes must come first.
     pub(super) fn attach(&mut self, kind: Kind, route: &Item<'a>) -> Option<Status> {
         let mut parents = Parents::of_route(route);
-        for parent in list(route.spec(), "parentRefs") {
+        for parent in route.route_spec().parent_refs() {
             let Some((gateway, set)) = find_parent(self.gateways, parent, route.namespace()) else {
                 continue;
             };
@@ -132,7 +141,7 @@ impl<'a> RouteAttacher<'_, 'a> {
                 _ => self.attach_stream(kind, route, gateway, found),
             };
             conditions.extend(conflict.map(|text| Condition::yes(HOST_CONFLICT, "HostnameConflict", &text)));
-            parents.set(parent, &conditions, &[PARTIAL, HOST_CONFLICT], self.now);
+            parents.set(parent.json(), &conditions, &[PARTIAL, HOST_CONFLICT], self.now);
         }
         parents.finish(kind)
     }
@@ -232,8 +241,7 @@ impl<'a> RouteAttacher<'_, 'a> {
         attachments: Result<Vec<Attachment>, Condition>,
     ) -> Vec<Condition> {
         let mut backends = self.backends(kind, route, None);
-        let restriction =
-            list(route.spec(), "rules").iter().find_map(|rule| backends.access_annotation(rule));
+        let restriction = route.route_spec().rules().iter().find_map(|rule| backends.access_annotation(rule));
         let untouched = Arc::new(backends.of_stream());
         let mut resolved = backends.condition();
         let attachments = match attachments {

@@ -7,12 +7,13 @@ use crate::access::Access;
 use crate::error::RuleError;
 use crate::guard::{Coverage, Guard, Rank};
 use crate::hosts::Pattern;
-use crate::item::{Kind, Precedence, list, text};
+use crate::item::{Kind, Precedence, non_empty};
 use crate::matching::Conditions;
 use crate::policy::Retry;
 use crate::routes::{Path, Route, Routes};
 use crate::rule::{Action, Rule, Split, Target};
-use isopod_api::Value;
+use isopod_api::view::View as _;
+use isopod_api::view::gateway::{self, RouteRule};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,28 +35,28 @@ pub(super) struct ParsedRules {
     pub(super) works: bool,
 }
 
-fn duration(value: &Value, field: &str) -> Option<Duration> {
-    isopod_api::duration::parse(text(value, field)?).ok()
+fn duration(text: &str) -> Option<Duration> {
+    isopod_api::duration::parse(non_empty(text)?).ok()
 }
 
-fn retry(spec: &Value) -> Result<Retry, RuleError> {
-    let attempts = u32::try_from(spec["attempts"].as_u64().unwrap_or(1)).ok().filter(|n| *n <= RETRIES_MAX);
+fn retry(spec: &gateway::Retry) -> Result<Retry, RuleError> {
+    let attempts = u32::try_from(spec.attempts().unwrap_or(1)).ok().filter(|n| *n <= RETRIES_MAX);
     Ok(Retry {
-        codes: list(spec, "codes").iter().filter_map(|code| code.as_u64()?.try_into().ok()).collect(),
+        codes: spec.codes().iter().filter_map(|code| code.try_into().ok()).collect(),
         attempts: attempts.ok_or(RuleError::TooManyRetries { max: RETRIES_MAX })?,
-        backoff: duration(spec, "backoff").unwrap_or_default(),
+        backoff: duration(spec.backoff()).unwrap_or_default(),
     })
 }
 
 impl ParsedRules {
     /// A route that no listener accepts only gets a status, so its matches are not compiled.
     pub(super) fn new(backends: &mut Backends<'_, '_>, is_attached: bool) -> Self {
-        let rules = list(backends.route.spec(), "rules");
+        let rules = backends.route.route_spec().rules();
         let mut parsed = Self { works: rules.is_empty(), ..Self::default() };
         let mut regexes = 0;
         for (number, spec) in rules.iter().enumerate() {
             let fault = |error: RuleError| format!("rules[{number}]: {error}");
-            regexes += expressions(&spec["matches"]);
+            regexes += expressions(spec.matches().json());
             let ways = match () {
                 () if !is_attached => Ok(Vec::new()),
                 () if regexes > EXPRESSIONS_MAX => Err(RuleError::TooManyRegexes { max: EXPRESSIONS_MAX }),
@@ -89,25 +90,26 @@ impl ParsedRules {
         parsed
     }
 
-    fn rule(&mut self, spec: &Value, backends: &mut Backends<'_, '_>) -> Result<Rule, RuleError> {
+    fn rule(&mut self, spec: &RouteRule, backends: &mut Backends<'_, '_>) -> Result<Rule, RuleError> {
         let mut split = Split::default();
-        for reference in list(spec, "backendRefs") {
+        for reference in spec.backend_refs() {
             let backend = backends.resolve(reference);
-            let target = Filters::parse(reference, backends).map(|filters| filters.into_target(backend));
+            let target =
+                Filters::parse(reference.filters(), backends).map(|filters| filters.into_target(backend));
             let target = target.unwrap_or_else(|error| {
                 self.faults.push(format!("a backend: {error}"));
                 Target::default()
             });
             split.add(weight(reference), target);
         }
-        let mut rule = Filters::parse(spec, backends)?.into_rule(split);
+        let mut rule = Filters::parse(spec.filters(), backends)?.into_rule(split);
         rule.request_timeout = match backends.kind {
             // It has no `timeouts`, and a call carries its own deadline.
             Kind::GrpcRoute => Some(Duration::ZERO),
-            _ => duration(&spec["timeouts"], "request"),
+            _ => duration(spec.timeouts().request()),
         };
-        rule.attempt_timeout = duration(&spec["timeouts"], "backendRequest");
-        rule.retry = spec.get("retry").map(retry).transpose()?.map(Arc::new);
+        rule.attempt_timeout = duration(spec.timeouts().backend_request());
+        rule.retry = spec.retry().if_set().map(retry).transpose()?.map(Arc::new);
         Ok(rule)
     }
 

@@ -5,7 +5,7 @@
 
 use super::NAMESPACE;
 use isopod_api::view::core::ConfigMap;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::runtime::Handle;
@@ -30,7 +30,7 @@ pub(crate) struct Challenges {
 }
 
 impl Challenges {
-    pub(crate) fn new(client: kube::Client) -> Self {
+    pub(crate) fn new(client: Client) -> Self {
         Self { maps: Api::namespaced(client, NAMESPACE), runtime: Handle::current(), last: Mutex::default() }
     }
 

@@ -10,7 +10,7 @@ use super::{Acme, Demand, Error, NAME};
 use isopod_api::error_chain::with_causes;
 use isopod_api::kind::BuiltInKind;
 use isopod_api::view::core::{ObjectReference, Secret};
-use isopod_client::{Api, Clock, EventRecorder, EventType, SystemClock};
+use isopod_client::{Api, Client, Clock, EventRecorder, EventType, SystemClock};
 use isopod_ingress_core::Secret as SecretName;
 use isopod_ingress_core::acme::Request;
 use isopod_ingress_core::acme::budget::Wait;
@@ -57,7 +57,7 @@ struct Plan {
 }
 
 struct Issuer {
-    client: kube::Client,
+    client: Client,
     ca: Ca,
     records: Records,
     events: EventRecorder,

@@ -11,7 +11,7 @@ mod records;
 mod secret;
 
 use isopod_api::view::core::Secret;
-use isopod_client::{LeaderElectionConfig, LeaderElector, Store};
+use isopod_client::{Client, LeaderElectionConfig, LeaderElector, Store};
 use isopod_ingress_core::acme::Requests;
 use isopod_ingress_core::acme::schedule::Cause;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub struct Acme {
     /// Whether other servers may do the same, so that one must be elected.
     pub is_elected: bool,
     /// May write Secrets, which the ingress controller's own client may not.
-    pub client: kube::Client,
+    pub client: Client,
 }
 
 /// What the controller's last full sync has found.

@@ -12,8 +12,8 @@ use base64::engine::general_purpose::STANDARD;
 use isopod_api::kind::BuiltInKind;
 use isopod_api::view::View;
 use isopod_api::view::core::{ConfigMap, Secret};
-use isopod_client::Api;
 use isopod_client::api_error::has_code;
+use isopod_client::{Api, Client};
 use isopod_ingress_core::acme::budget::Budget;
 use isopod_ingress_core::acme::schedule::{FAILURES, Failure};
 use isopod_rules::turns::{by_turns, namespace_of};
@@ -82,7 +82,7 @@ fn key(kind: &str, name: &str) -> String {
 }
 
 impl Records {
-    pub(super) fn new(client: &kube::Client) -> Self {
+    pub(super) fn new(client: &Client) -> Self {
         Self {
             secrets: Api::namespaced(client.clone(), NAMESPACE),
             maps: Api::namespaced(client.clone(), NAMESPACE),

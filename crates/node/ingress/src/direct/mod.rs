@@ -16,9 +16,9 @@ mod chunks;
 mod request;
 mod watch;
 
+use crate::concurrency_limits::ConnectionPermit;
 use crate::http_server::HEAD_TIMEOUT;
 use crate::outcome;
-use crate::places::ConnectionPermit;
 use crate::proxy::Proxy;
 use crate::proxy::errors::{BACKEND_TIMED_OUT, BAD_RESPONSE, ErrorResponse, NO_SERVER, UNREACHABLE};
 use crate::proxy::timeouts::SILENCE_MAX;

@@ -1,8 +1,8 @@
 //! Runs the real proxy on one connection, with in-memory streams and a paused clock.
 
 use super::pipe::{Backend, Pipe, with_backend};
+use crate::concurrency_limits::Limits;
 use crate::http_server;
-use crate::places::Limits;
 use crate::proxy::{Proxy, Routing};
 use crate::standalone::StubLookup;
 use crate::stream::{Socket, Stream};

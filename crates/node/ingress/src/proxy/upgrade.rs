@@ -2,8 +2,8 @@
 
 use super::errors::{BAD_RESPONSE, ErrorResponse};
 use crate::body::ResponseBody;
+use crate::concurrency_limits::RequestPermit;
 use crate::connection::Connection;
-use crate::places::RequestPermit;
 use http::header::{CONNECTION, UPGRADE};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, Response, Version};

@@ -109,7 +109,7 @@ fn controller_follows_ingress_service_and_secret_changes() {
         let api = FakeApi::default();
         let config = config(vec![[127, 0, 0, 1].into()], None);
         let shutdown = CancellationToken::new();
-        let running = tokio::spawn(isopod_ingress::run(config, api.client(), shutdown.clone()));
+        let running = tokio::spawn(isopod_ingress::run(config, api.client().into(), shutdown.clone()));
         becomes("the class", || std::future::ready(api.get(CLASSES, "", "isopod").is_some())).await;
         assert_eq!(api.get(CLASSES, "", "isopod").unwrap()["metadata"]["annotations"][DEFAULT], "true");
         assert!(
@@ -219,7 +219,7 @@ fn controller_follows_ingress_service_and_secret_changes() {
         api.put(SLICES, slice(1, false));
         becomes("503", || async { ask().await.starts_with("the Service has no ready endpoint") }).await;
         api.delete(SERVICES, "d", "web");
-        let events = Informers::new(api.client(), shutdown.clone()).get::<Event>();
+        let events = Informers::new(api.client().into(), shutdown.clone()).get::<Event>();
         becomes("an event", || {
             std::future::ready(events.store().list().iter().any(|event| event.reason() == "BackendNotFound"))
         })
@@ -274,10 +274,10 @@ async fn on_a_node() {
     old["metadata"]["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
     api.put(INGRESSES, old);
     let shutdown = CancellationToken::new();
-    let nodes = Informers::new(api.client(), shutdown.clone()).get();
+    let nodes = Informers::new(api.client().into(), shutdown.clone()).get();
     let listen: [IpAddr; 2] = ["192.0.2.1", "2001:db8::1"].map(|ip| ip.parse().unwrap());
     let config = config(listen.to_vec(), Some(Neighbours::new(vec!["192.0.2.1/32".parse().unwrap()], nodes)));
-    let running = tokio::spawn(isopod_ingress::run(config, api.client(), shutdown.clone()));
+    let running = tokio::spawn(isopod_ingress::run(config, api.client().into(), shutdown.clone()));
     becomes("a port", || std::future::ready(port(&api, 80).is_some())).await;
     let class = api.get(CLASSES, "", "isopod").unwrap();
     assert_eq!(class["metadata"]["annotations"][DEFAULT], "false", "there was an Ingress already");
@@ -304,7 +304,7 @@ fn node_listeners_refuse_external_clients_that_bypass_the_service() {
 
 /// The reasons and messages of the events in namespace `d`.
 async fn events(api: &FakeApi) -> String {
-    let events = isopod_client::Api::<Event>::namespaced(api.client(), "d");
+    let events = isopod_client::Api::<Event>::namespaced(api.client().into(), "d");
     let events = events.list(&kube::api::ListParams::default()).await.unwrap().items;
     let line = |event: &Event| {
         let [kind, reason, message] =
@@ -332,7 +332,7 @@ fn access_annotations_are_enforced_or_deny() {
         api.put(INGRESSES, annotated(&[("enable-modsecurity", "true"), ("load-balance", "ewma")]));
         let shutdown = CancellationToken::new();
         let config = config(vec![[127, 0, 0, 1].into()], None);
-        let running = tokio::spawn(isopod_ingress::run(config, api.client(), shutdown.clone()));
+        let running = tokio::spawn(isopod_ingress::run(config, api.client().into(), shutdown.clone()));
         becomes("a port", || std::future::ready(port(&api, 80).is_some())).await;
         let url = format!("http://127.0.0.1:{}/", port(&api, 80).unwrap());
         let ask = async |more: &[&str]| curl(&[&["-i", "-H", "host: a.com", &url], more].concat()).await;
@@ -420,7 +420,7 @@ fn routes_follow_the_network_policies_of_other_namespaces() {
         api.put(INGRESSES, closed(asking(route("own", "web"))));
         // The address that the proxy listens on is the node's, which no policy closes.
         let (config, shutdown) = (config(vec![[127, 0, 0, 2].into()], None), CancellationToken::new());
-        let running = tokio::spawn(isopod_ingress::run(config, api.client(), shutdown.clone()));
+        let running = tokio::spawn(isopod_ingress::run(config, api.client().into(), shutdown.clone()));
         becomes("a port", || std::future::ready(port(&api, 80).is_some())).await;
         let url = format!("http://127.0.0.2:{}/", port(&api, 80).unwrap());
         // By the fast path, and by hyper.
@@ -464,7 +464,8 @@ async fn with_source_ranges() {
     api.put(SLICES, slice(server("one").await, true));
     api.put(INGRESSES, annotated(&[("whitelist-source-range", "192.0.2.0/24")]));
     let (shutdown, ip) = (CancellationToken::new(), IpAddr::from([192, 0, 2, 1]));
-    let running = tokio::spawn(isopod_ingress::run(config(vec![ip], None), api.client(), shutdown.clone()));
+    let running =
+        tokio::spawn(isopod_ingress::run(config(vec![ip], None), api.client().into(), shutdown.clone()));
     becomes("a port", || std::future::ready(port(&api, 80).is_some())).await;
 
     assert!(ask(&allowed, (ip, 80).into()).ends_with("one"));

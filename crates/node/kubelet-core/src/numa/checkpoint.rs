@@ -8,8 +8,8 @@ use std::fmt::Write;
 
 use serde::{Deserialize, Serialize};
 
+use super::cpu_manager;
 use super::memory::{self, Nodes};
-use super::processors;
 use crate::cpuset::{self, CpuSet};
 
 /// Why a checkpoint cannot be read.
@@ -65,7 +65,7 @@ struct Cpus {
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Memory {
+struct MemoryCheckpoint {
     policy_name: String,
     machine_state: Nodes,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -100,7 +100,7 @@ impl Cpus {
     }
 }
 
-impl Memory {
+impl MemoryCheckpoint {
     fn sum(&self) -> u32 {
         let table = |t: &memory::Table| {
             format!(
@@ -153,7 +153,7 @@ fn verify(checksum: u32, sum: u32, policy: &str, wanted: &str) -> Result<(), Err
 
 /// The content of `cpu_manager_state`.
 #[must_use]
-pub fn write_cpus(shared: &CpuSet, assigned: &processors::Assignments) -> Vec<u8> {
+pub fn write_cpus(shared: &CpuSet, assigned: &cpu_manager::Assignments) -> Vec<u8> {
     let entries = assigned.iter().map(|(uid, containers)| {
         (uid.clone(), containers.iter().map(|(name, cpus)| (name.clone(), cpus.to_string())).collect())
     });
@@ -171,10 +171,10 @@ pub fn write_cpus(shared: &CpuSet, assigned: &processors::Assignments) -> Vec<u8
 ///
 /// # Errors
 /// The checkpoint is corrupted or was written under another policy.
-pub fn read_cpus(text: &[u8]) -> Result<(CpuSet, processors::Assignments), Error> {
+pub fn read_cpus(text: &[u8]) -> Result<(CpuSet, cpu_manager::Assignments), Error> {
     let file: Cpus = serde_json::from_slice(text)?;
     verify(file.checksum, file.sum(), &file.policy_name, STATIC)?;
-    let mut assigned = processors::Assignments::new();
+    let mut assigned = cpu_manager::Assignments::new();
     for (uid, containers) in file.entries {
         for (name, cpus) in containers {
             let cpus = cpus.parse().map_err(|reason| Error::ContainerCpus {
@@ -192,7 +192,7 @@ pub fn read_cpus(text: &[u8]) -> Result<(CpuSet, processors::Assignments), Error
 /// The content of `memory_manager_state`.
 #[must_use]
 pub fn write_memory(nodes: &Nodes, assigned: &memory::Assignments) -> Vec<u8> {
-    let mut file = Memory {
+    let mut file = MemoryCheckpoint {
         policy_name: STATIC_MEMORY.to_owned(),
         machine_state: nodes.clone(),
         entries: assigned.clone(),
@@ -207,7 +207,7 @@ pub fn write_memory(nodes: &Nodes, assigned: &memory::Assignments) -> Vec<u8> {
 /// # Errors
 /// The checkpoint is corrupted or was written under another policy.
 pub fn read_memory(text: &[u8]) -> Result<(Nodes, memory::Assignments), Error> {
-    let file: Memory = serde_json::from_slice(text)?;
+    let file: MemoryCheckpoint = serde_json::from_slice(text)?;
     verify(file.checksum, file.sum(), &file.policy_name, STATIC_MEMORY)?;
     Ok((file.machine_state, file.entries))
 }
@@ -231,14 +231,14 @@ mod tests {
             {"total": 2048, "systemReserved": 512, "allocatable": 1536, "reserved": 512, "free": 1024}}, "cells": []}},
             "entries": {"pod": {"container1": [{"numaAffinity": [0], "type": "memory", "size": 512}]}},
             "checksum": 4215593881}"#;
-        let file: Memory = serde_json::from_str(text).unwrap();
+        let file: MemoryCheckpoint = serde_json::from_str(text).unwrap();
         assert_eq!(file.sum(), file.checksum);
     }
 
     #[test]
     fn checkpoints_round_trip_and_corrupt_ones_are_refused() {
         let own = BTreeMap::from([("c".to_owned(), "4-5".parse().unwrap())]);
-        let state = ("0-3".parse().unwrap(), processors::Assignments::from([("p".to_owned(), own)]));
+        let state = ("0-3".parse().unwrap(), cpu_manager::Assignments::from([("p".to_owned(), own)]));
         let text = write_cpus(&state.0, &state.1);
         assert_eq!(read_cpus(&text).unwrap(), state);
         let text = String::from_utf8(text).unwrap();

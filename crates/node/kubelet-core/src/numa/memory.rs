@@ -97,7 +97,7 @@ pub type Reusable = BTreeMap<(Mask, String), u64>;
 
 /// The state of the memory manager.
 #[derive(Clone, Debug, Default)]
-pub struct Memory {
+pub struct MemoryManager {
     /// The state of each NUMA node.
     pub nodes: Nodes,
     /// The memory assigned to containers.
@@ -132,7 +132,7 @@ pub fn unused(have: &BTreeMap<u32, Amounts>, reserved: &BTreeMap<u32, Amounts>) 
     have.iter().map(node).collect()
 }
 
-impl Memory {
+impl MemoryManager {
     /// Restores earlier assignments on a machine with these NUMA nodes.
     ///
     /// # Errors
@@ -379,7 +379,7 @@ mod tests {
     /// Cases as in upstream's tests of its static policy.
     #[test]
     fn numa_nodes_do_not_mix_single_and_cross_node_allocations() {
-        let mut memory = Memory::open(machine(), None).unwrap();
+        let mut memory = MemoryManager::open(machine(), None).unwrap();
         let none = Reusable::new();
         assert_eq!(
             hint_pairs(memory.hints(&amounts(5), &none)),
@@ -403,7 +403,7 @@ mod tests {
 
     #[test]
     fn a_hint_that_is_too_narrow_is_widened() {
-        let mut memory = Memory::open(machine(), None).unwrap();
+        let mut memory = MemoryManager::open(machine(), None).unwrap();
         let hint = |preferred| Hint { nodes: Some([1].into_iter().collect()), preferred };
         let none = Reusable::new();
         assert_eq!(nodes(memory.assign("a", "c", &amounts(12), hint(true), &none)), Ok(vec![0, 1]));
@@ -416,7 +416,7 @@ mod tests {
 
     #[test]
     fn init_container_memory_is_reused() {
-        let mut memory = Memory::open(machine(), None).unwrap();
+        let mut memory = MemoryManager::open(machine(), None).unwrap();
         let (any, none) = (Hint::default(), Reusable::new());
         memory.assign("a", "init", &amounts(6), any, &none).unwrap();
         let reusable = [(([0].into_iter().collect(), "memory".to_owned()), (6 * GI).unsigned_abs())].into();
@@ -431,15 +431,18 @@ mod tests {
 
     #[test]
     fn memory_checkpoint_must_match_the_machine() {
-        let mut memory = Memory::open(machine(), None).unwrap();
+        let mut memory = MemoryManager::open(machine(), None).unwrap();
         memory.assign("a", "c", &amounts(12), Hint::default(), &Reusable::new()).unwrap();
         let known = || Some((memory.nodes.clone(), memory.assigned.clone()));
-        assert_eq!(Memory::open(machine(), known()).unwrap().nodes, memory.nodes);
+        assert_eq!(MemoryManager::open(machine(), known()).unwrap().nodes, memory.nodes);
         let smaller = unused(&[(0, amounts(10)), (1, amounts(9))].into(), &BTreeMap::new());
         assert!(
-            Memory::open(smaller, known()).unwrap_err().to_string().contains("different from the real one")
+            MemoryManager::open(smaller, known())
+                .unwrap_err()
+                .to_string()
+                .contains("different from the real one")
         );
         let one = unused(&[(0, amounts(10))].into(), &BTreeMap::new());
-        assert!(Memory::open(one, known()).unwrap_err().to_string().contains("does not exist"));
+        assert!(MemoryManager::open(one, known()).unwrap_err().to_string().contains("does not exist"));
     }
 }

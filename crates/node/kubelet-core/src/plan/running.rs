@@ -6,8 +6,8 @@ use isopod_rules::messages::kubelet::PROBE_KILL;
 use jiff::SignedDuration;
 
 use super::{Action, Planner, started, usable_sandbox};
-use crate::memory::Op;
 use crate::observed::{Container, ContainerState};
+use crate::pod_state::Op;
 use crate::spec::{self, Role};
 use crate::{hash, restart};
 
@@ -27,7 +27,7 @@ const SIDECAR_HEAD_START: SignedDuration = SignedDuration::from_millis(500);
 impl Planner<'_, '_> {
     /// Plans the steps that bring the pod to its running state.
     pub(super) fn keep_running(&mut self) {
-        if !self.memory.prepared && !self.memory.busy(&Op::Prepare) {
+        if !self.memory.is_prepared() && !self.memory.busy(&Op::Prepare) {
             match self.memory.prepare_retry_at {
                 Some(at) if at > self.input.now => self.wake(at),
                 _ => self.act(Op::Prepare, 0, Action::Prepare),

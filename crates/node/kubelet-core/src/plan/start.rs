@@ -5,8 +5,8 @@ use jiff::{SignedDuration, Timestamp};
 
 use super::{Action, Planner, usable_sandbox};
 use crate::faults::{ImageFailure, ImageFault};
-use crate::memory::{Image, ImageFacts, Op};
 use crate::observed::Container;
+use crate::pod_state::{Image, ImageFacts, Op};
 use crate::{hash, resources, spec};
 
 /// How long a failed pull is shown as `ErrImagePull` before it is shown as `ImagePullBackOff`.
@@ -65,7 +65,7 @@ impl Planner<'_, '_> {
     fn launch(&mut self, name: &str, image: ImageFacts) {
         let observed = self.input.observed;
         let Some(sandbox) = usable_sandbox(self.input.pod, observed) else { return };
-        if !self.memory.prepared {
+        if !self.memory.is_prepared() {
             return;
         }
         let ended_at = self.ended_at(name);

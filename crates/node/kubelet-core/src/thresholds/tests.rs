@@ -81,7 +81,7 @@ fn thresholds_parse_and_invalid_ones_are_refused() {
     let hard = Threshold::hard(Signal::NodefsAvailable, Value::Percent(7.5));
     assert_eq!(read("nodefs.available=7.5%", "", "", "").unwrap(), [hard]);
     assert_eq!(
-        (hard.value.to_string(), Value::Amount(100 << 20).to_string()),
+        (hard.value.to_string(), Value::QuantityString(100 << 20).to_string()),
         ("7.5%".into(), "100Mi".into())
     );
     assert_eq!(with_allocatable(vec![hard]).len(), 1);

@@ -40,6 +40,7 @@ fn replay(text: &str) -> String {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods, reason = "a setting of the tests")]
 fn pod_lifecycle_scripts_replay_to_their_expected_output() {
     let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata");
     let mut count = 0;

@@ -2,7 +2,7 @@
 
 use isopod_api::json;
 use isopod_api::view::View;
-use isopod_kubelet_core::memory::Op;
+use isopod_kubelet_core::pod_state::Op;
 
 use crate::world::{World, running};
 

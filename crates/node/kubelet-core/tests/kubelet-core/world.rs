@@ -8,9 +8,9 @@ use isopod_api::view::core::{Pod, PodStatus};
 use isopod_api::view::meta::ObjectMeta;
 use isopod_api::yaml;
 use isopod_kubelet_core::faults::{ImageFault, LaunchFault};
-use isopod_kubelet_core::memory::{Image, ImageFacts, Op};
 use isopod_kubelet_core::observed::{Container, ContainerState, Observed, Sandbox};
-use isopod_kubelet_core::{Action, Ending, Host, Input, Memory, Plan, hash, plan, spec, status};
+use isopod_kubelet_core::pod_state::{Image, ImageFacts, Op};
+use isopod_kubelet_core::{Action, Ending, Host, Input, Plan, PodState, hash, plan, spec, status};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::show::{show, show_status};
@@ -19,7 +19,7 @@ use crate::show::{show, show_status};
 pub(crate) struct World {
     pod: Pod,
     pub(crate) observed: Observed,
-    pub(crate) memory: Memory,
+    pub(crate) memory: PodState,
     now: Timestamp,
     pub(crate) status: PodStatus,
     last: Plan,
@@ -126,7 +126,7 @@ impl World {
                     .resize_restarts
                     .insert(self.observed.latest(name).expect("a container").id.clone());
             }
-            ["purge"] => self.memory.purge = true,
+            ["purge"] => self.memory.note_removed(),
             ["lose-sandbox"] => {
                 for s in &mut self.observed.sandboxes {
                     s.ready = false;
@@ -154,7 +154,7 @@ impl World {
             c.finished_at = Some(self.now);
         }
         self.pod.set(Pod::STATUS, &self.status);
-        self.memory = Memory::default();
+        self.memory = PodState::default();
         self.memory.recall(&self.status, &self.observed);
     }
 
@@ -181,7 +181,7 @@ impl World {
         match *step {
             ["prepare"] => {
                 self.memory.end(&Op::Prepare);
-                self.memory.prepared = true;
+                self.memory.note_prepared();
             }
             ["sandbox"] => {
                 self.memory.end(&Op::CreateSandbox);
@@ -222,7 +222,7 @@ impl World {
             }
             ["release"] => {
                 self.memory.end(&Op::Release);
-                self.memory.released = true;
+                self.memory.note_released();
             }
             _ => panic!("unknown step {step:?}"),
         }

@@ -51,7 +51,10 @@ impl Kubeconfigs {
     ///
     /// # Errors
     /// The kubeconfig is unusable, and so is the bootstrap kubeconfig if there is one.
-    pub fn client(self, shutdown: CancellationToken) -> BoxFuture<'static, Result<kube::Client, Error>> {
+    pub fn client(
+        self,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, Result<isopod_client::Client, Error>> {
         Box::pin(async move {
             let Some(bootstrap) = self.needed_bootstrap().await else {
                 return self.own_client(shutdown).await;
@@ -76,7 +79,7 @@ impl Kubeconfigs {
         is_needed.then_some(bootstrap)
     }
 
-    async fn own_client(&self, shutdown: CancellationToken) -> Result<kube::Client, Error> {
+    async fn own_client(&self, shutdown: CancellationToken) -> Result<isopod_client::Client, Error> {
         if self.rotate {
             client::rotating(&self.kubeconfig, &self.directory, shutdown).await
         } else {
@@ -85,7 +88,7 @@ impl Kubeconfigs {
     }
 
     /// Retries until the node has its own credentials.
-    async fn bootstrap(&self, bootstrap: &Path, shutdown: CancellationToken) -> kube::Client {
+    async fn bootstrap(&self, bootstrap: &Path, shutdown: CancellationToken) -> isopod_client::Client {
         let (mut outage, mut failure) = (OUTAGE_RETRY, FAILURE_RETRY);
         let mut logged = String::new();
         loop {
@@ -130,17 +133,17 @@ impl Kubeconfigs {
 
 /// A client whose requests all fail, for a kubelet in standalone mode. Must be called within a tokio runtime.
 #[must_use]
-pub fn no_client() -> kube::Client {
+pub fn no_client() -> isopod_client::Client {
     deferred(Arc::default())
 }
 
 /// A client that sends its requests through the one in `slot`, once there is one.
-fn deferred(slot: Arc<OnceLock<kube::Client>>) -> kube::Client {
+fn deferred(slot: Arc<OnceLock<isopod_client::Client>>) -> isopod_client::Client {
     let service = tower::service_fn(move |request: Request<Body>| {
         let client = slot.get().cloned();
         async move { Ok::<_, tower::BoxError>(client.ok_or(NoCredentials)?.send(request).await?) }
     });
-    kube::Client::new(service, "default")
+    isopod_client::Client::new(service, "default")
 }
 
 #[cfg(test)]

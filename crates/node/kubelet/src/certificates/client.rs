@@ -15,7 +15,7 @@ pub(super) async fn rotating(
     kubeconfig: &Path,
     directory: &Path,
     shutdown: CancellationToken,
-) -> Result<kube::Client, Error> {
+) -> Result<isopod_client::Client, Error> {
     let tls = KubeconfigTls::of(kubeconfig);
     let config = load(kubeconfig).await?;
     let Some(configured) = kubeconfig_certificate(&config)? else {

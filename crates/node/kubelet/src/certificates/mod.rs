@@ -132,7 +132,7 @@ struct CertificateRotator {
     identity: Identity,
     /// Where the certificate is stored.
     path: PathBuf,
-    client: kube::Client,
+    client: isopod_client::Client,
     signers: Signers,
 }
 

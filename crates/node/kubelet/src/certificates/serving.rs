@@ -1,7 +1,7 @@
 //! The kubelet's serving certificate.
 
 use super::{Certificate, CertificateRotator, Error, Purpose, Signers, newer};
-use isopod_client::{Clock, SystemClock};
+use isopod_client::{Client, Clock, SystemClock};
 use isopod_pki::tls::ServingCertificate;
 use isopod_pki::{Identity, Leaf};
 use std::net::IpAddr;
@@ -41,7 +41,7 @@ pub fn self_signed(node: &str, addresses: &[IpAddr]) -> Result<Leaf, Error> {
 /// # Errors
 /// The given certificate is unusable.
 pub fn keep_serving(
-    client: kube::Client,
+    client: Client,
     serving: Serving<'_>,
     directory: &Path,
     shutdown: CancellationToken,
@@ -57,7 +57,7 @@ pub fn keep_serving(
 /// The given certificate is unusable.
 pub fn keep_serving_in(
     shown: Arc<ServingCertificate>,
-    client: kube::Client,
+    client: Client,
     serving: Serving<'_>,
     directory: &Path,
     shutdown: CancellationToken,

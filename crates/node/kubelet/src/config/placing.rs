@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use isopod_kubelet_core::numa::cpu_manager;
 use isopod_kubelet_core::numa::hints::Policy;
-use isopod_kubelet_core::numa::processors;
 use isopod_kubelet_core::resources::Amounts;
 
 /// CPU, memory and topology manager settings.
 #[derive(Clone, Debug)]
 pub struct Placing {
     /// Enables the static CPU manager policy with these options.
-    pub cpus: Option<processors::Options>,
+    pub cpus: Option<cpu_manager::Options>,
     /// How often the CPU manager reconciles running containers.
     pub reconcile: Duration,
     /// Enables the static memory manager policy, with this memory reserved per NUMA node.

@@ -23,7 +23,7 @@ pub struct Eviction {
 impl Default for Eviction {
     fn default() -> Self {
         let hard = [
-            (Signal::MemoryAvailable, Value::Amount(100 << 20)),
+            (Signal::MemoryAvailable, Value::QuantityString(100 << 20)),
             (Signal::NodefsAvailable, Value::Percent(10.0)),
             (Signal::NodefsInodesFree, Value::Percent(5.0)),
             (Signal::ImagefsAvailable, Value::Percent(15.0)),
@@ -44,7 +44,8 @@ impl Eviction {
         let mebibytes = (capacity_bytes >> 20) * MEMORY_AVAILABLE_PERCENT_MAX / 100;
         let most = i64::try_from(mebibytes.max(1) << 20).unwrap_or(i64::MAX);
         for threshold in &mut self.thresholds {
-            if let (Signal::MemoryAvailable, Value::Amount(bytes)) = (threshold.signal, &mut threshold.value)
+            if let (Signal::MemoryAvailable, Value::QuantityString(bytes)) =
+                (threshold.signal, &mut threshold.value)
             {
                 *bytes = most.min(*bytes);
             }

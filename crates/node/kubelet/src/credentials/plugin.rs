@@ -2,6 +2,7 @@
 //! `CredentialProviderResponse`.
 //!
 //! Its stdout contains passwords and is never reported. Its stderr is.
+#![allow(clippy::disallowed_types, reason = "waits for the program with a timeout")]
 
 use std::collections::BTreeMap;
 use std::path::Path;

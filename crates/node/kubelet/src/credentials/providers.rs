@@ -12,7 +12,7 @@ use futures::FutureExt;
 use futures::future::{BoxFuture, Shared, WeakShared, join_all};
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Pod, ServiceAccount};
-use isopod_api::view::{Dict, Str};
+use isopod_api::view::{Str, StringMap};
 use isopod_client::Api;
 use isopod_cri::Reference;
 use isopod_cri::v1::AuthConfig;
@@ -241,7 +241,7 @@ impl Account {
 }
 
 /// The annotations to pass to a plugin. `None` if a required one is missing; the plugin is then not run.
-fn annotations(wanted: &TokenAttributes, of_account: &Dict<Str>) -> Option<BTreeMap<String, String>> {
+fn annotations(wanted: &TokenAttributes, of_account: &StringMap<Str>) -> Option<BTreeMap<String, String>> {
     let entry = |key: &String| Some((key.clone(), of_account.get(key)?.to_owned()));
     let required = wanted.required_service_account_annotation_keys.iter().map(entry);
     let optional = wanted.optional_service_account_annotation_keys.iter().filter_map(entry);

@@ -25,7 +25,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use isopod_api::view::core::Node;
-use isopod_client::Clock;
+use isopod_client::{Client, Clock};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
@@ -52,7 +52,7 @@ pub(crate) struct Context {
     pub(crate) pods: Arc<Pods>,
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) config: Arc<Config>,
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) events: Events,
     pub(crate) shutdown: CancellationToken,

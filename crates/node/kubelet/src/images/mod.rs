@@ -15,7 +15,7 @@ use isopod_api::release::changes::kubelet::{
     PULL_SECRET_EVENT_FOLLOWS_FAILURE, PULLED_EVENT_MENTIONS_ACCESS,
 };
 use isopod_api::view::core::{Container, Pod, PullPolicy, Secret};
-use isopod_client::Clock;
+use isopod_client::{Client, Clock};
 use isopod_cri::v1;
 use isopod_cri::{ImageService, Reference, RuntimeService};
 use isopod_kubelet_core::{ImageFacts, ImageFault};
@@ -43,7 +43,7 @@ pub(crate) struct Context {
     pub(crate) secrets: Arc<Objects<Secret>>,
     pub(crate) tokens: Arc<Tokens>,
     pub(crate) config: Arc<Config>,
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) events: Events,
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_api::view::core::Node;
-use isopod_client::Clock;
+use isopod_client::{Client, Clock};
 use isopod_cri::{Code, RuntimeService, v1};
 use tokio::sync::watch;
 
@@ -22,7 +22,7 @@ const RUNTIME_RETRY_MAX: Duration = Duration::from_secs(1);
 #[derive(isopod_thread_safe::ThreadSafe)]
 pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) runtime: Arc<dyn RuntimeService>,
     pub(crate) runtime_version: Arc<(String, String)>,

@@ -7,7 +7,7 @@ use isopod_api::quantity::{self, Format};
 use isopod_api::release::Release;
 use isopod_api::release::changes::kubelet::DECIMAL_EPHEMERAL_STORAGE;
 use isopod_api::view::core::{DaemonEndpoint, NodeDaemonEndpoints, NodeSwapStatus, NodeSystemInfo};
-use isopod_api::view::{Amount, Dict, View};
+use isopod_api::view::{QuantityString, StringMap, View};
 use isopod_kubelet_core::cpuset::CpuSet;
 use isopod_kubelet_core::reserve;
 use isopod_kubelet_core::resources::Amounts;
@@ -36,7 +36,7 @@ pub(crate) fn meminfos<const N: usize>(keys: [&str; N]) -> [Option<u64>; N] {
 
 /// The node's memory in bytes: the host's, or that of the node's container if it has a limit.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Memory {
+pub(crate) struct NodeMemory {
     pub(crate) capacity: u64,
     /// What can still be allocated. A host that runs out leaves a container less than its limit. The kernel leaves out
     /// the pools of huge pages, which upstream subtracts under `HugepageAwareEviction`.
@@ -49,18 +49,18 @@ pub(crate) struct Memory {
 }
 
 /// `None` if /proc/meminfo cannot be read.
-pub(crate) fn memory() -> Option<Memory> {
+pub(crate) fn memory() -> Option<NodeMemory> {
     let [total, available, free, rss] = meminfos(["MemTotal", "MemAvailable", "MemFree", "AnonPages"]);
     let (total, available) = (total?, available?);
     Some(match OuterCgroup::of_node().memory(total) {
-        Some(own) => Memory {
+        Some(own) => NodeMemory {
             capacity: own.limit,
             available: own.limit.saturating_sub(own.working_set).min(available),
             usage: own.usage,
             working_set: own.working_set,
             rss: own.rss,
         },
-        None => Memory {
+        None => NodeMemory {
             capacity: total,
             available,
             usage: total.saturating_sub(free.unwrap_or(0)),
@@ -152,7 +152,7 @@ fn huge_page_name(kib: u64) -> String {
     }
 }
 
-type Resources = Dict<Amount>;
+type Resources = StringMap<QuantityString>;
 
 /// The number of processes and threads.
 pub(crate) fn pids_used() -> Option<u64> {

@@ -9,7 +9,7 @@ use isopod_api::view::core::Node;
 use isopod_api::view::meta::ObjectMeta;
 use isopod_api::view::{Time, View};
 use isopod_client::recovery::{self, Remedy};
-use isopod_client::{Api, Clock};
+use isopod_client::{Api, Client, Clock};
 use kube::api::PostParams;
 use tokio::sync::{Notify, watch};
 
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(isopod_thread_safe::ThreadSafe)]
 pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) node: watch::Sender<Arc<Node>>,
     pub(crate) conditions: Arc<Conditions>,

@@ -12,9 +12,9 @@ use isopod_api::view::core::{Container, Pod};
 use isopod_cri::{RuntimeService, v1};
 use isopod_kubelet_core::cpuset::CpuSet;
 use isopod_kubelet_core::numa::checkpoint;
+use isopod_kubelet_core::numa::cpu_manager::{self, CpuManager};
 use isopod_kubelet_core::numa::hints::{self, Hint, Hints, Mask, Policy};
-use isopod_kubelet_core::numa::memory::{self, Block, Memory, Reusable};
-use isopod_kubelet_core::numa::processors::{self, CpuManager};
+use isopod_kubelet_core::numa::memory::{self, Block, MemoryManager, Reusable};
 use isopod_kubelet_core::reserve;
 use isopod_kubelet_core::resources::{self, Amounts};
 use isopod_kubelet_core::spec::{self, Role};
@@ -56,7 +56,7 @@ pub(crate) struct Placement {
 #[derive(Default)]
 struct State {
     cpus: Option<CpuManager>,
-    memory: Option<Memory>,
+    memory: Option<MemoryManager>,
 }
 
 /// Why a pod is rejected, for its status.
@@ -201,7 +201,7 @@ impl Placement {
             let is_used = |text: &[u8]| checkpoint::read_memory(text).is_ok_and(|(_, all)| !all.is_empty());
             let dir = source(dir, &config.upstream_root_dirs, MEMORY, is_used);
             let known = restore(dir, MEMORY, checkpoint::read_memory)?;
-            let opened = Memory::open(memory::unused(&machine.memory, apart), known);
+            let opened = MemoryManager::open(memory::unused(&machine.memory, apart), known);
             state.memory = Some(
                 opened
                     .map_err(|why| checkpoint_error(&dir.join(MEMORY), &format!("[memorymanager] {why}")))?,
@@ -247,7 +247,7 @@ impl Placement {
         let mut all = devices;
         if let Some(cpus) = &state.cpus {
             let count = |c: &Container| {
-                Amounts::from([("cpu".to_owned(), i64::try_from(processors::wanted(pod, c)).unwrap_or(0))])
+                Amounts::from([("cpu".to_owned(), i64::try_from(cpu_manager::wanted(pod, c)).unwrap_or(0))])
             };
             let count = resources::total(pod, count).get("cpu").copied().unwrap_or(0);
             let has: CpuSet = cpus
@@ -292,7 +292,7 @@ impl Placement {
         let uid = pod.uid();
         let name = container.name();
         let mut state = self.state.lock();
-        let count = state.cpus.as_ref().map_or(0, |_| processors::wanted(pod, container));
+        let count = state.cpus.as_ref().map_or(0, |_| cpu_manager::wanted(pod, container));
         let amounts = state.memory.as_ref().map(|_| memory::wanted(pod, container)).unwrap_or_default();
         let hint = match decided {
             Some(hint) => hint,
@@ -312,11 +312,11 @@ impl Placement {
         if let Some(cpus) = state.cpus.as_mut().filter(|_| count > 0) {
             let got = cpus.assign(uid, name, count, hint.nodes, &before.cpus);
             let got = got.map_err(|why| match why {
-                processors::AssignError::PartialCore { .. }
-                | processors::AssignError::NotEnoughCores { .. } => {
+                cpu_manager::AssignError::PartialCore { .. }
+                | cpu_manager::AssignError::NotEnoughCores { .. } => {
                     Rejection { reason: "SMTAlignmentError", message: why.to_string() }
                 }
-                processors::AssignError::NotEnoughCpus(why) => Rejection::unexpected(why),
+                cpu_manager::AssignError::NotEnoughCpus(why) => Rejection::unexpected(why),
             })?;
             before.cpus =
                 if role == Role::Init { before.cpus.union(&got) } else { before.cpus.without(&got) };

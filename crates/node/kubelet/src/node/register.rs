@@ -9,7 +9,7 @@ use isopod_api::keys::LOCAL_VOLUMES;
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::core::{Node, NodeSpec, Taint, TaintEffect};
 use isopod_api::view::meta::ObjectMeta;
-use isopod_api::view::{Dict, Str, View};
+use isopod_api::view::{Str, StringMap, View};
 use isopod_backoff::Backoff;
 use isopod_client::Api;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -115,7 +115,7 @@ async fn once(cx: &Context, api: &Api<Node>) -> Result<Node, kube::Error> {
     let name = &cx.config.node_name;
     let have = api.get(name).await?;
     report_unapplied(&cx.config, &have);
-    let missing = |wanted: BTreeMap<String, String>, have: &Dict<Str>| {
+    let missing = |wanted: BTreeMap<String, String>, have: &StringMap<Str>| {
         let lacks = |(k, v): &(String, String)| have.get(k) != Some(v.as_str());
         wanted.into_iter().filter(lacks).collect::<BTreeMap<String, String>>()
     };

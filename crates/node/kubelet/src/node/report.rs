@@ -382,7 +382,7 @@ fn changes(before: &Map, after: Map) -> Map {
 mod tests {
 
     use isopod_api::view::core::NodePhase;
-    use isopod_api::view::{Amount, Dict};
+    use isopod_api::view::{QuantityString, StringMap};
 
     use super::*;
 
@@ -398,7 +398,7 @@ mod tests {
     #[test]
     fn status_patch_deletes_a_removed_resource() {
         let status = |names: &[&str]| {
-            let amounts: Dict<Amount> = names.iter().map(|name| (name, "2")).collect();
+            let amounts: StringMap<QuantityString> = names.iter().map(|name| (name, "2")).collect();
             NodeStatus::default().with(NodeStatus::ALLOCATABLE, amounts)
         };
         assert_eq!(

@@ -7,7 +7,7 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{Node, Pod};
 use isopod_api::view::meta::{ObjectMeta, OwnerReference};
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_rules::pod::{MIRROR, is_mirror};
 use kube::api::{DeleteParams, PostParams, Preconditions};
 use tokio::sync::watch;
@@ -26,7 +26,7 @@ const ORPHAN_WAIT: Duration = Duration::from_secs(2);
 #[derive(isopod_thread_safe::ThreadSafe)]
 pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) node: watch::Sender<Arc<Node>>,
     pub(crate) pods: Arc<Pods>,
     pub(crate) shutdown: CancellationToken,

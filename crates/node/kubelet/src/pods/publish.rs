@@ -10,7 +10,7 @@ use isopod_api::view::core::{Pod, PodCondition, PodStatus};
 use isopod_api::view::{Any, List, View};
 use isopod_api::{Map, Value, json};
 use isopod_backoff::Backoff;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_kubelet_core::conditions::{RESIZE, is_kubelets};
 use isopod_rules::pod::is_terminal_phase;
 use kube::api::{DeleteParams, Patch, PatchParams, Preconditions};
@@ -51,7 +51,7 @@ pub(crate) struct Report {
 
 /// Writes reports until the sender is dropped.
 pub(crate) async fn run(
-    client: kube::Client,
+    client: Client,
     pods: Arc<Pods>,
     shared: Arc<PodShared>,
     mut reports: watch::Receiver<Option<Report>>,
@@ -78,7 +78,7 @@ pub(crate) async fn run(
 }
 
 struct Writer {
-    client: kube::Client,
+    client: Client,
     pods: Arc<Pods>,
     shared: Arc<PodShared>,
     stored: StoredStatus,
@@ -327,7 +327,7 @@ mod tests {
         });
         let shared = Arc::new(PodShared::new(Arc::default(), false));
         let mut writer = Writer {
-            client: kube::Client::new(service, "default"),
+            client: Client::new(service, "default"),
             pods: Arc::new(Pods::new()),
             shared: shared.clone(),
             stored: StoredStatus::default(),

@@ -19,7 +19,7 @@ use isopod_cri::Code;
 use isopod_kubelet_core::probe::Kind;
 use isopod_kubelet_core::spec::Role;
 use isopod_kubelet_core::{
-    Action, Host, ImageFacts, Input, Memory, Observed, Op, Plan, Progress, conditions, plan, spec, status,
+    Action, Host, ImageFacts, Input, Observed, Op, Plan, PodState, Progress, conditions, plan, spec, status,
 };
 use jiff::Timestamp;
 use tokio::sync::{mpsc, watch};
@@ -63,10 +63,7 @@ async fn run(kubelet: Arc<Kubelet>, shared: Arc<PodShared>) {
     let (prober, verdicts) = Prober::new();
     let mut worker = Worker {
         pod: shared.pod(),
-        memory: Memory {
-            crash_delay_max: kubelet.config.max_container_restart_period.try_into().ok(),
-            ..Memory::default()
-        },
+        memory: PodState::new(kubelet.config.max_container_restart_period.try_into().ok()),
         observed: Observed::default(),
         observer: Observer::default(),
         ops: JoinSet::new(),
@@ -117,7 +114,7 @@ struct Worker {
     kubelet: Arc<Kubelet>,
     shared: Arc<PodShared>,
     pod: Arc<Pod>,
-    memory: Memory,
+    memory: PodState,
     observed: Observed,
     observer: Observer,
     ops: JoinSet<StepResult>,
@@ -217,8 +214,7 @@ impl Worker {
     async fn wait_for_namesake(&mut self) {
         if !self.kubelet.pods.wait_for_namesakes(&self.shared).await {
             // If its manifest comes back, a new worker waits again.
-            self.memory.removed = true;
-            self.memory.purge = true;
+            self.memory.note_removed();
         }
     }
 
@@ -226,10 +222,15 @@ impl Worker {
     fn take_desired(&mut self) -> bool {
         let mut desired = self.shared.desired.lock();
         self.pod = desired.pod.clone();
-        self.memory.prepared &= !volumes::lacks_volume(&self.pod, &self.volumes);
-        self.memory.removed |= desired.removed;
-        self.memory.purge |= desired.removed;
-        self.memory.reclaim |= desired.reclaim;
+        if volumes::lacks_volume(&self.pod, &self.volumes) {
+            self.memory.note_missing_volume();
+        }
+        if desired.removed {
+            self.memory.note_removed();
+        }
+        if desired.reclaim {
+            self.memory.reclaim_storage();
+        }
         self.memory.grace_seconds_max = desired.grace_seconds_max;
         if let Some(ending) = desired.ending.take() {
             if !ending.rejected && self.memory.ending.is_none() {
@@ -348,7 +349,7 @@ impl Worker {
         view.lifecycle.advance(plan.progress);
         drop(view);
         self.kubelet.pods.touch();
-        if self.memory.removed && !self.shared.is_static {
+        if self.memory.is_removed() && !self.shared.is_static {
             // If the API has a pod with this UID again, its status is for the next worker to write.
             self.reports.send_if_modified(|report| report.take().is_some());
         } else if is_news {
@@ -442,8 +443,7 @@ impl Worker {
     }
 
     fn log_removal(&self, id: &str) -> LogRemoval {
-        // The logs of a deleted pod are retired with its directory, and those of a restarted one by a later launch.
-        if (self.memory.purge || self.memory.restarting_all) && !self.memory.reclaim {
+        if self.memory.keeps_logs() {
             return LogRemoval::Nothing;
         }
         let run = self.observed.containers.iter().find(|run| run.id == id);
@@ -506,7 +506,7 @@ impl Worker {
 
     /// Refreshes the volumes of a running pod when their sources changed or a token is due for renewal.
     fn renew_volumes(&mut self, plan: &Plan, now: Timestamp) {
-        if plan.progress.is_over() || !self.memory.prepared || self.aborts.contains_key(&Op::Prepare) {
+        if plan.progress.is_over() || !self.memory.is_prepared() || self.aborts.contains_key(&Op::Prepare) {
             return;
         }
         let old = self.renew_volumes_at.is_some_and(|at| at <= now);

@@ -161,7 +161,7 @@ mod tests {
             let node = Node::from_json(isopod_api::json!({"metadata": {"name": "node", "uid": "n"}}));
             let (warnings, changes) = (events.clone(), events.clone());
             let certificates = PodCertificates::new(Requester {
-                client: api.client(),
+                client: api.client().into(),
                 clock: Arc::new(PausedClock(Instant::now())),
                 node: watch::channel(Arc::new(node)).1,
                 warn: Box::new(move |_: &Pod, reason: &str, _: String| {

@@ -15,7 +15,7 @@ use isopod_api::view::certificates::{
 use isopod_api::view::core::{Node, Pod, PodCertificateProjection, ServiceAccount};
 use isopod_api::view::meta::ObjectMeta;
 use isopod_backoff::Backoff;
-use isopod_client::{Api, Clock, Watch};
+use isopod_client::{Api, Client, Clock, Watch};
 use isopod_pki::key::{KeyError, KeyType, PrivateKey};
 use jiff::{SignedDuration, Timestamp};
 use kube::api::PostParams;
@@ -41,7 +41,7 @@ pub(crate) type Warn = Box<dyn Fn(&Pod, &str, String) + Send + Sync>;
 
 /// What the renewals of all pods share.
 pub(crate) struct Requester {
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) node: watch::Receiver<Arc<Node>>,
     pub(crate) warn: Warn,

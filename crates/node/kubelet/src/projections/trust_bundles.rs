@@ -11,7 +11,7 @@ use isopod_api::release::Gate;
 use isopod_api::view::View;
 use isopod_api::view::certificates::{ClusterTrustBundle, ClusterTrustBundleSpec};
 use isopod_api::view::core::ClusterTrustBundleProjection;
-use isopod_client::{Event, Watch};
+use isopod_client::{Client, Event, Watch};
 use isopod_pki::pem;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -72,13 +72,13 @@ struct Running {
 
 /// A cache of the cluster's ClusterTrustBundles.
 pub(crate) struct TrustBundles {
-    client: kube::Client,
+    client: Client,
     on_change: OnChange,
     running: Mutex<Option<Running>>,
 }
 
 impl TrustBundles {
-    pub(crate) fn new(client: kube::Client, on_change: OnChange) -> Self {
+    pub(crate) fn new(client: Client, on_change: OnChange) -> Self {
         Self { client, on_change, running: Mutex::new(None) }
     }
 
@@ -237,7 +237,7 @@ mod tests {
         let on_change: OnChange = Arc::new(move |uid| {
             seen.lock().insert(uid.to_owned());
         });
-        let bundles = TrustBundles::new(api.client(), on_change);
+        let bundles = TrustBundles::new(api.client().into(), on_change);
         let refused = bundles.get("p", &source("name: one")).await.unwrap_err().to_string();
         assert!(
             refused.ends_with("certificates.k8s.io/v1, which Kubernetes 1.36 does not have"),

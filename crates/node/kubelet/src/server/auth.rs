@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, Method};
 use isopod_api::identity::UserInfo;
-use isopod_component_server::{Action, AuthenticationError, Delegated, Memory};
+use isopod_component_server::{Action, AuthenticationError, CacheDurations, Delegated};
 use isopod_pki::tls::ClientTrust;
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
@@ -23,7 +23,7 @@ pub(super) enum AuthorizationError {
 }
 
 /// Cache TTLs for authentication and authorization, as upstream's defaults.
-const CACHE_TTLS: Memory = Memory {
+const CACHE_TTLS: CacheDurations = CacheDurations {
     accepted: Duration::from_secs(120),
     refused: Duration::ZERO,
     allowed: Duration::from_secs(300),
@@ -34,7 +34,7 @@ const CACHE_TTLS: Memory = Memory {
 pub(super) struct Authenticator(Delegated);
 
 impl Authenticator {
-    pub(super) fn new(client: kube::Client, trust: Arc<ClientTrust>) -> Self {
+    pub(super) fn new(client: isopod_client::Client, trust: Arc<ClientTrust>) -> Self {
         Self(Delegated::new(client, Some(trust), CACHE_TTLS))
     }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use isopod_client::Clock;
+use isopod_client::{Client, Clock};
 use isopod_component_server::traces::Tracer;
 use isopod_cri::RuntimeService;
 use isopod_streaming::{OpenStreams, StreamingServer};
@@ -24,7 +24,7 @@ use crate::volumes::stats::UsageCache;
 #[derive(isopod_thread_safe::ThreadSafe)]
 pub(crate) struct Context {
     pub(crate) config: Arc<Config>,
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tracer: Tracer,
     pub(crate) runtime: Arc<dyn RuntimeService>,

@@ -1,6 +1,7 @@
 //! Node log query (KEP-2258): `/logs/?query=NAME` returns the journal of a systemd unit, or a file in `/var/log`.
 //!
 //! Every value reaches `journalctl` inside one `--option=value` argument, so none can become an option of its own.
+#![allow(clippy::disallowed_types, reason = "waits for the program with a timeout")]
 
 use std::io;
 use std::path::Path;

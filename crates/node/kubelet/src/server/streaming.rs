@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use isopod_connections::limits::{Activity, KeyedPermit};
 use isopod_cri::v1;
 use isopod_kubelet_core::observed::ContainerState;
-use isopod_streaming::Handover;
+use isopod_streaming::PendingUpgrade;
 use tokio::net::TcpStream;
 
 use super::Context;
@@ -220,7 +220,8 @@ async fn try_tunnel(
     }
     let onward = onward.body(()).map_err(ProxyError::BuildMessage)?;
     let guard = request.extensions_mut().remove::<StreamGuard>();
-    let client = Handover::take(request).holding((guard, cx.open_streams.guard())).until(cx.shutdown.clone());
+    let client =
+        PendingUpgrade::take(request).holding((guard, cx.open_streams.guard())).until(cx.shutdown.clone());
     if let Some(server) = &cx.streaming {
         let (head, body) = server.respond(&onward, client).into_parts();
         return match head.status {

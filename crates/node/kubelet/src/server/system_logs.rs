@@ -13,8 +13,9 @@ use http::{Response, StatusCode, header};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Frame;
 use isopod_component_server::query::percent_decode;
+use isopod_dir_tree::open_confined;
 use nix::dir::{Dir, Type};
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag};
 use nix::sys::stat::Mode;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::io::AsyncReadExt as _;
@@ -84,7 +85,8 @@ fn find(root: &Path, inner: &str) -> io::Result<LogPath> {
     let how = OpenHow::new()
         .flags(OFlag::O_PATH | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let found = File::from(openat2(File::open(root)?, if inner.is_empty() { "." } else { inner }, how)?);
+    let found =
+        File::from(open_confined(File::open(root)?, if inner.is_empty() { "." } else { inner }, how)?);
     let metadata = found.metadata()?;
     if metadata.is_file() {
         let file = isopod_dir_tree::reopen_regular(found.as_fd())?;

@@ -1,6 +1,7 @@
 //! File systems on the block devices of `local` volumes, managed with the node's own tools, as upstream does.
 //!
 //! Invariant: a device is formatted only if `blkid` can read it and finds no signature of any kind.
+#![allow(clippy::disallowed_types, reason = "only mkfs, fsck and a resize run without a timeout")]
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom};

@@ -3,12 +3,13 @@
 //! A symlink could replace a directory between the check of a path and its use. So paths are not checked: the kernel
 //! resolves them beneath the volume's root, which neither symlinks nor `..` can escape.
 
+use isopod_dir_tree::open_confined;
 use std::fs::File;
 use std::io::{self, Read};
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::Path;
 
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag};
 
 /// Opens `path` with `root` as the root directory for resolution.
 fn open(root: &impl AsFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
@@ -23,13 +24,7 @@ pub(super) fn open_below(root: &impl AsFd, path: &Path, flags: OFlag) -> nix::Re
 fn resolve(root: &impl AsFd, path: &Path, flags: OFlag, bounds: ResolveFlag) -> nix::Result<OwnedFd> {
     let how =
         OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(bounds | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    loop {
-        match openat2(root, path, how) {
-            // A concurrent rename interrupted the resolution.
-            Err(nix::Error::EAGAIN | nix::Error::EINTR) => {}
-            result => return result,
-        }
-    }
+    open_confined(root, path, how)
 }
 
 /// Reads a file of the volume, which must not be longer than `max` bytes.

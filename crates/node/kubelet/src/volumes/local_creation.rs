@@ -3,13 +3,15 @@
 //! An empty directory in the place of a lost one would start a database without its data. The node's own files cannot
 //! tell the two apart, since they may be lost too, so the PersistentVolume (PV) records it. A node may not write PVs: it
 //! sets a condition on the claim before a pod gets the volume, and the provisioner moves that to the PV.
+//!
+//! The directory of a local volume is created once: a missing one is an error, and no recovery procedure deletes one.
 
 use isopod_api::json;
 use isopod_api::keys::DIRECTORY_CREATED;
 use isopod_api::kind::ApiObject;
 use isopod_api::local_directory::{DirectoryState, is_reported};
 use isopod_api::view::core::{PersistentVolume, PersistentVolumeClaim};
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use jiff::Timestamp;
 use kube::api::{Patch, PatchParams};
 
@@ -37,7 +39,7 @@ pub(super) fn is_new(
 
 /// Reports that the directory exists, unless the cluster knows.
 pub(super) async fn report(
-    client: &kube::Client,
+    client: &Client,
     volume: &PersistentVolume,
     claim: &PersistentVolumeClaim,
 ) -> Result<(), csi::Error> {

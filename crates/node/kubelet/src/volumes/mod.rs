@@ -42,7 +42,7 @@ use isopod_api::view::core::{
     ConfigMap, Container, HostPathVolumeSource, Node, PersistentVolumeAccessMode, PersistentVolumeSpec, Pod,
     Secret, Volume as Source,
 };
-use isopod_client::Clock;
+use isopod_client::{Client, Clock};
 use isopod_kubelet_core::spec;
 use isopod_rules::volumes::ephemeral_claim_name;
 use jiff::Timestamp;
@@ -74,7 +74,7 @@ pub(crate) struct Context {
     pub(crate) node: watch::Sender<Arc<Node>>,
     pub(crate) pods: Arc<Pods>,
     pub(crate) config: Arc<Config>,
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) local_locks: LocalLocks,
     /// When the kubelet started.

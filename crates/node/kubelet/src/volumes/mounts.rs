@@ -1,5 +1,6 @@
 //! Mounting and unmounting below a pod's directory.
 
+use isopod_dir_tree::open_confined;
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -7,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use nix::dir::Dir;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open, openat2};
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::Mode;
 use nix::sys::statvfs::{FsFlags, statvfs};
@@ -171,7 +172,7 @@ fn crosses_into_mount(path: &Path) -> Option<bool> {
     let flags = OFlag::O_PATH | OFlag::O_CLOEXEC;
     let how = OpenHow::new().flags(flags | OFlag::O_NOFOLLOW).resolve(ResolveFlag::RESOLVE_NO_XDEV);
     let (parent, name) = (open(path.parent()?, flags, Mode::empty()).ok()?, path.file_name()?);
-    match openat2(parent, name, how) {
+    match open_confined(parent, name, how) {
         Ok(_) | Err(nix::Error::ENOENT) => Some(false),
         Err(nix::Error::EXDEV) => Some(true),
         Err(_) => None,
@@ -212,7 +213,7 @@ fn outermost(root: &Path) -> Option<Vec<PathBuf>> {
         .resolve(ResolveFlag::RESOLVE_NO_XDEV | ResolveFlag::RESOLVE_NO_SYMLINKS);
     let (mut paths, mut points, mut listed) = (vec![PathBuf::from(root.file_name()?)], Vec::new(), 0);
     while let Some(path) = paths.pop() {
-        let mut dir = match openat2(&start, &path, how) {
+        let mut dir = match open_confined(&start, &path, how) {
             Err(nix::Error::ENOTDIR | nix::Error::ENOENT) => continue,
             Err(nix::Error::EXDEV) => {
                 points.push(above.join(path));

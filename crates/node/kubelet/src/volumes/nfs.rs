@@ -1,5 +1,6 @@
 //! `nfs` volumes. As upstream, they are mounted with the node's `mount` command, whose helper from the distribution's
 //! NFS client negotiates the protocol with the server.
+#![allow(clippy::disallowed_types, reason = "waits for the program with a timeout")]
 
 use std::fs;
 use std::path::Path;

@@ -42,7 +42,7 @@ async fn a_cloud_provider_owns_the_addresses_and_the_kubelet_the_platform_labels
         config.node_status_update = Duration::from_millis(20);
     })
     .await;
-    let nodes: Api<NodeObject> = Api::all(node.client.clone());
+    let nodes: Api<NodeObject> = Api::all(node.client.clone().into());
     let wait_for = async |pointer: &str, want: Value| {
         let check = || async {
             let found = serde_json::to_value(nodes.get_opt("n1").await.unwrap()).unwrap();
@@ -82,12 +82,12 @@ async fn cpu_quota_can_be_disabled_and_pods_per_core_limits_capacity() {
     node.until("limited", "/status/phase", "Running").await;
     let config = node.fake.0.lock().unwrap().containers.values().next().unwrap().1.clone();
     assert_eq!(config.linux.unwrap().resources.unwrap().cpu_quota, 0);
-    let status = Api::<NodeObject>::all(node.client.clone()).get("n1").await.unwrap().status.unwrap();
+    let status = Api::<NodeObject>::all(node.client.clone().into()).get("n1").await.unwrap().status.unwrap();
     let capacity = status.capacity.unwrap();
     assert_eq!((&capacity["pods"], status.images), (&capacity["cpu"], None));
     node.eventually("the Lease has the duration", || async {
         let leases: Api<k8s_openapi::api::coordination::v1::Lease> =
-            Api::namespaced(node.client.clone(), "kube-node-lease");
+            Api::namespaced(node.client.clone().into(), "kube-node-lease");
         let seconds =
             leases.get_opt("n1").await.unwrap().and_then(|lease| lease.spec?.lease_duration_seconds);
         if seconds == Some(80) { Ok(()) } else { Err(format!("{seconds:?}")) }

@@ -26,7 +26,7 @@ impl Connection {
     /// With the certificate of `user`, if any.
     async fn open(node: &Node, user: Option<&str>) -> Self {
         let port = async || {
-            let object = Api::<NodeObject>::all(node.client.clone()).get("n1").await.ok()?;
+            let object = Api::<NodeObject>::all(node.client.clone().into()).get("n1").await.ok()?;
             u16::try_from(object.status?.daemon_endpoints?.kubelet_endpoint?.port)
                 .ok()
                 .filter(|port| *port > 0)

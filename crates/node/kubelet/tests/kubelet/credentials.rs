@@ -65,7 +65,7 @@ async fn credential_provider_plugins_supply_pull_credentials() {
     assert_eq!(asked(), before);
 
     // A plugin that uses the pod's service account receives it, and the image is recorded for that account.
-    let accounts: Api<ServiceAccount> = Api::namespaced(node.client.clone(), "default");
+    let accounts: Api<ServiceAccount> = Api::namespaced(node.client.clone().into(), "default");
     for (name, annotations) in [("blue", json!({"team": "blue"})), ("red", json!({}))] {
         let account = json!({"metadata": {"name": name, "annotations": annotations}});
         accounts.create(&PostParams::default(), &serde_json::from_value(account).unwrap()).await.unwrap();

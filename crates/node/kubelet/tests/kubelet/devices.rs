@@ -27,8 +27,10 @@ async fn a_device_that_upstream_allocated_is_not_allocated_again() {
         let spec = json!({"nodeName": "n1", "automountServiceAccountToken": false,
             "containers": [{"name": "old", "image": "public:1"}]});
         let pod: Pod = serde_json::from_value(json!({"metadata": {"name": "old"}, "spec": spec})).unwrap();
-        let pod =
-            Api::namespaced(client.clone(), "default").create(&PostParams::default(), &pod).await.unwrap();
+        let pod = Api::namespaced(client.clone().into(), "default")
+            .create(&PostParams::default(), &pod)
+            .await
+            .unwrap();
         let entry = json!({"PodUID": pod.metadata.uid, "ContainerName": "earlier", "ResourceName": WIDGET,
             "DeviceIDs": {"-1": ["w1"]}, "AllocResp": ""});
         let checkpoint =
@@ -72,7 +74,7 @@ async fn a_device_that_upstream_allocated_is_not_allocated_again() {
     let _registration = serve_plugin(&root.join("plugins_registry/widget.sock"), info).unwrap();
     node.until("old", "/status/phase", "Running").await;
     node.eventually("the node has the devices", || async {
-        let found = Api::<NodeObject>::all(node.client.clone()).get("n1").await.unwrap();
+        let found = Api::<NodeObject>::all(node.client.clone().into()).get("n1").await.unwrap();
         let count = found.status.and_then(|status| status.allocatable?.remove(WIDGET));
         if count == Some(Quantity("2".into())) { Ok(()) } else { Err(format!("{count:?}")) }
     })

@@ -1,5 +1,6 @@
 //! Tests the kubelet on a fake runtime that fails on demand and has no events: back-off, retries, credentials and
 //! relisting. The runtime never finishes collecting container stats.
+#![allow(clippy::disallowed_types, reason = "tests act as outside clients")]
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, reason = "a test")]
 
 mod admission;
@@ -25,10 +26,11 @@ use std::time::Duration;
 use isopod_api::identity::UserInfo;
 use isopod_apiserver::ApiServer;
 use isopod_apiserver::authn::ServiceAccountTokens;
+use isopod_client::Client;
 use isopod_client::{Clock, SystemClock};
 use isopod_kubelet::cpuset::CpuSet;
+use isopod_kubelet::numa::cpu_manager::Options;
 use isopod_kubelet::numa::hints::Policy;
-use isopod_kubelet::numa::processors::Options;
 use isopod_kubelet::shutdown_periods::Period;
 use isopod_kubelet::thresholds::{Signal, Threshold, Value as Least};
 use isopod_kubelet::{Config, Dependencies, Tls};
@@ -38,8 +40,8 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Event, Node as NodeObject, Pod, Secret, ServiceAccount};
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use kube::Api;
 use kube::api::{DeleteParams, ListParams, PostParams};
-use kube::{Api, Client};
 use logind::Logind;
 use nix::mount::{MsFlags, mount};
 use runtime::Fake;
@@ -107,7 +109,10 @@ impl Node {
         let client = api.in_process(UserInfo::authenticated("admin", &["system:masters"]));
         let account: ServiceAccount =
             serde_json::from_value(json!({"metadata": {"name": "default"}})).unwrap();
-        Api::namespaced(client.clone(), "default").create(&PostParams::default(), &account).await.unwrap();
+        Api::namespaced(client.clone().into(), "default")
+            .create(&PostParams::default(), &account)
+            .await
+            .unwrap();
         let tls = Tls {
             serving: ServingCertificate::new(&pki.kubelet_serving).unwrap(),
             clients: Arc::new(isopod_pki::tls::ClientTrust::new(pki.client_ca.certificate_pem()).unwrap()),
@@ -137,7 +142,7 @@ impl Node {
     }
 
     fn pods(&self) -> Api<Pod> {
-        Api::namespaced(self.client.clone(), "default")
+        Api::namespaced(self.client.clone().into(), "default")
     }
 
     async fn pod(&self, name: &str, mut spec: Value) {
@@ -160,7 +165,7 @@ impl Node {
     }
 
     async fn events(&self, reason: &str) -> Vec<String> {
-        let api: Api<Event> = Api::namespaced(self.client.clone(), "default");
+        let api: Api<Event> = Api::namespaced(self.client.clone().into(), "default");
         let list = api.list(&ListParams::default()).await.unwrap();
         let list = list.items.into_iter().filter(|e| e.reason.as_deref() == Some(reason));
         list.filter_map(|e| e.message).collect()
@@ -242,7 +247,10 @@ async fn pull_sandbox_and_stop_failures_are_reported_and_retried() {
         "stringData": {".dockerconfigjson": config},
     }))
     .unwrap();
-    Api::namespaced(node.client.clone(), "default").create(&PostParams::default(), &secret).await.unwrap();
+    Api::namespaced(node.client.clone().into(), "default")
+        .create(&PostParams::default(), &secret)
+        .await
+        .unwrap();
     node.fake.fail("run_pod_sandbox", 1);
     let mut with = spec;
     with["imagePullSecrets"] = json!([{"name": "reg"}]);
@@ -349,7 +357,7 @@ async fn slow_disk_usage_measurement_does_not_delay_disk_pressure() {
     for n in 0..FILES * 96 / 100 {
         std::fs::File::create(spare.join(n.to_string())).unwrap();
     }
-    let nodes: Api<NodeObject> = Api::all(node.client.clone());
+    let nodes: Api<NodeObject> = Api::all(node.client.clone().into());
     node.eventually("the node tells that it is short of files", || async {
         let found = nodes.get("n1").await.map_err(|e| e.to_string())?;
         let conditions = found.status.unwrap_or_default().conditions.unwrap_or_default();
@@ -367,12 +375,12 @@ async fn reservations_reduce_allocatable_and_a_soft_threshold_evicts() {
     let node = Node::start_with(|config| {
         config.reserve.kube = [("cpu".to_owned(), 100), ("memory".to_owned(), 64 << 20)].into();
         // More than any machine has, so it is always met.
-        let low = Threshold::hard(Signal::MemoryAvailable, Least::Amount(1 << 60));
+        let low = Threshold::hard(Signal::MemoryAvailable, Least::QuantityString(1 << 60));
         config.eviction.thresholds = vec![Threshold { grace_ms: 1, ..low }];
     })
     .await;
     node.fake.fail("list_container_stats", u32::MAX);
-    let nodes: Api<NodeObject> = Api::all(node.client.clone());
+    let nodes: Api<NodeObject> = Api::all(node.client.clone().into());
     let groups = std::path::Path::new("/sys/fs/cgroup");
     let limits = [
         groups.join("memory").join(&node.cgroup).join("kubepods/memory.limit_in_bytes"),
@@ -454,7 +462,7 @@ async fn node_shutdown_terminates_pods_in_priority_order() {
     let logind = logind.unwrap();
     let class = json!({"metadata": {"name": "important"}, "value": 1000});
     let class: PriorityClass = serde_json::from_value(class).unwrap();
-    Api::all(node.client.clone()).create(&PostParams::default(), &class).await.unwrap();
+    Api::all(node.client.clone().into()).create(&PostParams::default(), &class).await.unwrap();
     let important = json!([{"name": "a", "image": "public:1"}]);
     node.pod("important", json!({"priorityClassName": "important", "containers": important})).await;
     node.until("important", "/status/phase", "Running").await;

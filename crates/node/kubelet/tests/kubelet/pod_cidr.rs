@@ -14,7 +14,10 @@ async fn the_runtime_gets_the_configured_pod_cidr_until_the_node_has_one() {
     node.eventually("the configured range", || runtime_has("10.100.0.0/24")).await;
 
     let patch = Patch::Merge(json!({"spec": {"podCIDR": "10.42.1.0/24", "podCIDRs": ["10.42.1.0/24"]}}));
-    Api::<NodeObject>::all(node.client.clone()).patch("n1", &PatchParams::default(), &patch).await.unwrap();
+    Api::<NodeObject>::all(node.client.clone().into())
+        .patch("n1", &PatchParams::default(), &patch)
+        .await
+        .unwrap();
     node.eventually("the allocated range", || runtime_has("10.42.1.0/24")).await;
     node.end().await;
 }

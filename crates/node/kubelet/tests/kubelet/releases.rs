@@ -44,8 +44,8 @@ async fn v1_37_reports_missing_pull_secrets_together_and_only_after_a_failed_pul
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_deleted_gets_a_new_csi_node() {
     let node = Node::start().await;
-    let nodes: Api<NodeObject> = Api::all(node.client.clone());
-    let csi_nodes: Api<CSINode> = Api::all(node.client.clone());
+    let nodes: Api<NodeObject> = Api::all(node.client.clone().into());
+    let csi_nodes: Api<CSINode> = Api::all(node.client.clone().into());
     let is_owned = || async {
         let uid = nodes.get("n1").await.map_err(|e| e.to_string())?.metadata.uid;
         let owners = csi_nodes.get("n1").await.map_err(|e| e.to_string())?.metadata.owner_references;

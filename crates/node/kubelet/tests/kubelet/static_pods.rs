@@ -46,7 +46,7 @@ async fn a_static_pod_keeps_its_readiness_and_start_time_when_the_kubelet_restar
     mirror["metadata"] = json!({"name": "web-n1", "annotations": mirror["metadata"]["annotations"]});
     let node = Node::start_after(fake, async |config: &mut Config, client: &Client| {
         config.static_pod_dir = Some(dir.path().to_owned());
-        let pods: Api<Pod> = Api::namespaced(client.clone(), "default");
+        let pods: Api<Pod> = Api::namespaced(client.clone().into(), "default");
         pods.create(&PostParams::default(), &serde_json::from_value(mirror).unwrap()).await.unwrap();
         let patch = kube::api::Patch::Merge(json!({"status": status}));
         pods.patch_status("web-n1", &kube::api::PatchParams::default(), &patch).await.unwrap();
@@ -82,7 +82,7 @@ async fn without_register_node_static_pods_run_and_someone_else_creates_the_node
     })
     .await;
     let object: NodeObject = serde_json::from_value(json!({"metadata": {"name": "n1"}})).unwrap();
-    Api::all(node.client.clone()).create(&PostParams::default(), &object).await.unwrap();
+    Api::all(node.client.clone().into()).create(&PostParams::default(), &object).await.unwrap();
     node.until("web-n1", "/status/phase", "Running").await;
     node.end().await;
 }

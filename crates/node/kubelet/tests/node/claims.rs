@@ -13,10 +13,10 @@ pub async fn bound_claim(c: &Cluster, name: &str, annotations: Value, mut spec: 
     spec["accessModes"] = json!(["ReadWriteOnce"]);
     let volume =
         json!({"metadata": {"name": format!("pv-{name}"), "annotations": annotations}, "spec": spec});
-    create(Api::<PersistentVolume>::all(c.client.clone()), volume).await;
+    create(Api::<PersistentVolume>::all(c.client.clone().into()), volume).await;
     let claim = json!({"metadata": {"name": name}, "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "",
         "volumeName": format!("pv-{name}"), "resources": {"requests": {"storage": "1Gi"}}}});
-    create(Api::<PersistentVolumeClaim>::namespaced(c.client.clone(), "default"), claim).await;
+    create(Api::<PersistentVolumeClaim>::namespaced(c.client.clone().into(), "default"), claim).await;
     bind(c, name).await;
 }
 
@@ -40,7 +40,7 @@ pub async fn output(c: &Cluster, pod: &str, script: &str) -> String {
 
 /// Waits until a field of a PVC's status has a value.
 pub async fn wait_for_claim_status(c: &Cluster, name: &str, pointer: &str, want: &str) {
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone(), "default");
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone().into(), "default");
     c.eventually(&format!("{pointer} of {name} is {want}"), || async {
         let status = serde_json::to_value(claims.get(name).await.unwrap().status).unwrap();
         if status.pointer(pointer).is_some_and(|found| found == want) {

@@ -54,8 +54,8 @@ async fn volume(c: &Cluster, driver: &str, name: &str, mode: &str) {
         "claimRef": {"namespace": "default", "name": name},
         "csi": {"driver": driver, "volumeHandle": format!("h-{name}"), "fsType": "ext4",
             "volumeAttributes": {"color": "blue"}, "nodeStageSecretRef": secret, "nodePublishSecretRef": secret}}});
-    create(Api::<PersistentVolume>::all(c.client.clone()), volume).await;
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone(), "default");
+    create(Api::<PersistentVolume>::all(c.client.clone().into()), volume).await;
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone().into(), "default");
     let claim = json!({"metadata": {"name": name}, "spec": {"accessModes": ["ReadWriteOnce"], "volumeMode": mode,
         "storageClassName": "", "volumeName": format!("pv-{name}"), "resources": {"requests": {"storage": "1Gi"}}}});
     create(claims, claim).await;
@@ -64,7 +64,7 @@ async fn volume(c: &Cluster, driver: &str, name: &str, mode: &str) {
 
 /// Completes the binding of a claim to the volume `pv-NAME`.
 pub(crate) async fn bind(c: &Cluster, name: &str) {
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone(), "default");
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone().into(), "default");
     let uid = claims.get(name).await.unwrap().metadata.uid;
     patch_volume(c, name, json!({"claimRef": {"namespace": "default", "name": name, "uid": uid}})).await;
     claim_status(c, name, json!({"phase": "Bound", "capacity": {"storage": "1Gi"}})).await;
@@ -73,18 +73,18 @@ pub(crate) async fn bind(c: &Cluster, name: &str) {
 /// Changes the spec of the volume `pv-NAME`.
 pub(crate) async fn patch_volume(c: &Cluster, name: &str, spec: Value) {
     let (volumes, patch) =
-        (Api::<PersistentVolume>::all(c.client.clone()), Patch::Merge(json!({"spec": spec})));
+        (Api::<PersistentVolume>::all(c.client.clone().into()), Patch::Merge(json!({"spec": spec})));
     volumes.patch(&format!("pv-{name}"), &PatchParams::default(), &patch).await.unwrap();
 }
 
 pub(crate) async fn claim_status(c: &Cluster, name: &str, status: Value) {
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone(), "default");
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone().into(), "default");
     let patch = Patch::Merge(json!({"status": status}));
     claims.patch_status(name, &PatchParams::default(), &patch).await.unwrap();
 }
 
 async fn node(c: &Cluster) -> Value {
-    serde_json::to_value(Api::<Node>::all(c.client.clone()).get(NODE).await.unwrap()).unwrap()
+    serde_json::to_value(Api::<Node>::all(c.client.clone().into()).get(NODE).await.unwrap()).unwrap()
 }
 
 /// Attaches a volume once the node reports it in `volumesInUse`.
@@ -98,18 +98,18 @@ async fn attach(c: &Cluster, driver: &str, handle: &str) {
     .await;
     let hash = sha2::Sha256::digest(format!("{handle}{driver}{NODE}"));
     let id = format!("csi-{}", hash.iter().map(|b| format!("{b:02x}")).collect::<String>());
-    let api: Api<VolumeAttachment> = Api::all(c.client.clone());
+    let api: Api<VolumeAttachment> = Api::all(c.client.clone().into());
     let spec = json!({"attacher": driver, "nodeName": NODE, "source": {"persistentVolumeName": "pv-rows"}});
     create(api.clone(), json!({"metadata": {"name": id}, "spec": spec})).await;
     let status = json!({"status": {"attached": true, "attachmentMetadata": {"device": "sdx"}}});
     api.patch_status(&id, &PatchParams::default(), &Patch::Merge(status)).await.unwrap();
     let status = json!({"status": {"volumesAttached": [{"name": name, "devicePath": ""}]}});
-    let nodes: Api<Node> = Api::all(c.client.clone());
+    let nodes: Api<Node> = Api::all(c.client.clone().into());
     nodes.patch_status(NODE, &PatchParams::default(), &Patch::Merge(status)).await.unwrap();
 }
 
 pub(crate) async fn wait_for_event(c: &Cluster, reason: &str, text: &str) {
-    let api: Api<Event> = Api::namespaced(c.client.clone(), "default");
+    let api: Api<Event> = Api::namespaced(c.client.clone().into(), "default");
     c.eventually(&format!("{reason} {text}"), || async {
         let list = api.list(&ListParams::default()).await.unwrap().items;
         let list: Vec<_> = list.into_iter().filter(|e| e.reason.as_deref() == Some(reason)).collect();
@@ -164,7 +164,7 @@ pub async fn csi_volume_life_cycle_survives_driver_failures(c: &mut Cluster) {
     };
     let mut process = Process::start(&driver);
     c.eventually("the driver is in the API", || async {
-        let api: Api<CSINode> = Api::all(c.client.clone());
+        let api: Api<CSINode> = Api::all(c.client.clone().into());
         let found = serde_json::to_value(api.get(NODE).await.map_err(|e| e.to_string())?).unwrap();
         let wanted = json!([{"name": name, "nodeID": "where-i-am", "allocatable": {"count": 7},
             "topologyKeys": ["topology.example.com/zone"]}]);
@@ -181,7 +181,7 @@ pub async fn csi_volume_life_cycle_survives_driver_failures(c: &mut Cluster) {
     c.secret(name, json!({"key": "open"})).await;
     let about = json!({"metadata": {"name": name}, "spec": {"podInfoOnMount": true, "fsGroupPolicy": "File",
         "tokenRequests": [{"audience": "vault"}], "volumeLifecycleModes": ["Persistent", "Ephemeral"]}});
-    create(Api::<CSIDriver>::all(c.client.clone()), about).await;
+    create(Api::<CSIDriver>::all(c.client.clone().into()), about).await;
     volume(c, name, "rows", "Filesystem").await;
 
     // The driver fails at first, then does the work and dies before it responds.
@@ -317,7 +317,8 @@ pub async fn csi_volume_life_cycle_survives_driver_failures(c: &mut Cluster) {
     let socket = driver.kubelet.join(format!("plugins_registry/{name}-reg.sock"));
     std::fs::remove_file(socket).unwrap();
     c.eventually("the driver is gone from the API", || async {
-        let found = Api::<CSINode>::all(c.client.clone()).get(NODE).await.map_err(|e| e.to_string())?;
+        let found =
+            Api::<CSINode>::all(c.client.clone().into()).get(NODE).await.map_err(|e| e.to_string())?;
         if found.spec.drivers.is_empty() { Ok(()) } else { Err(format!("{found:?}")) }
     })
     .await;
@@ -328,7 +329,7 @@ async fn check_expansion(c: &Cluster, driver: &Driver) {
     claim_status(c, "rows", json!({"allocatedResources": {"storage": "2Gi"}})).await;
     patch_volume(c, "rows", json!({"capacity": {"storage": "2Gi"}})).await;
     let pending = json!({"allocatedResourceStatuses": {"storage": "NodeResizePending"}});
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone(), "default");
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone().into(), "default");
     let until = async |what: &str, check: fn(&Value) -> bool| {
         c.eventually(what, || async {
             let claim = serde_json::to_value(claims.get("rows").await.unwrap()).unwrap();
@@ -375,7 +376,7 @@ pub async fn csi_driver_in_a_pod_publishes_volumes(c: &mut Cluster) {
     c.phase("driver", "Running").await;
     c.secret(name, json!({"key": "open"})).await;
     let about = json!({"metadata": {"name": name}, "spec": {"attachRequired": false}});
-    create(Api::<CSIDriver>::all(c.client.clone()), about).await;
+    create(Api::<CSIDriver>::all(c.client.clone().into()), about).await;
     volume(c, name, "files", "Filesystem").await;
     volume(c, name, "fixed", "Filesystem").await;
     volume(c, name, "raw", "Block").await;

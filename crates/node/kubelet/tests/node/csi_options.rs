@@ -28,13 +28,13 @@ async fn objects(c: &Cluster) {
     let about = json!({"metadata": {"name": NAME}, "spec": {"attachRequired": false, "fsGroupPolicy": "File",
         "nodeAllocatableUpdatePeriodSeconds": 10, "requiresRepublish": true, "seLinuxMount": true, "serviceAccountTokenInSecrets": true,
         "tokenRequests": [{"audience": "vault"}]}});
-    create(Api::<CSIDriver>::all(c.client.clone()), about).await;
+    create(Api::<CSIDriver>::all(c.client.clone().into()), about).await;
     let volume = json!({"metadata": {"name": "pv-old"}, "spec": {
         "capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOncePod"],
         "persistentVolumeReclaimPolicy": "Retain", "claimRef": {"namespace": "default", "name": "old"},
         "awsElasticBlockStore": {"volumeID": "aws://zone/vol-1", "fsType": "ext4"}}});
-    create(Api::<PersistentVolume>::all(c.client.clone()), volume).await;
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone(), "default");
+    create(Api::<PersistentVolume>::all(c.client.clone().into()), volume).await;
+    let claims: Api<PersistentVolumeClaim> = Api::namespaced(c.client.clone().into(), "default");
     let claim = json!({"metadata": {"name": "old"}, "spec": {"accessModes": ["ReadWriteOncePod"],
         "storageClassName": "", "volumeName": "pv-old", "resources": {"requests": {"storage": "1Gi"}}}});
     create(claims, claim).await;
@@ -82,7 +82,8 @@ pub async fn csi_driver_options_reach_the_driver(c: &mut Cluster) {
     driver.fail("NodeUnstageVolume", None);
 
     c.eventually("the node can have more volumes, as the driver says by now", || async {
-        let found = Api::<CSINode>::all(c.client.clone()).get(NODE).await.map_err(|e| e.to_string())?;
+        let found =
+            Api::<CSINode>::all(c.client.clone().into()).get(NODE).await.map_err(|e| e.to_string())?;
         let count =
             found.spec.drivers.iter().find(|d| d.name == NAME).and_then(|d| d.allocatable.as_ref()?.count);
         if count == Some(9) { Ok(()) } else { Err(format!("{found:?}")) }

@@ -19,7 +19,7 @@ pub async fn csi_volumes_recover_from_failures(c: &mut Cluster) {
     };
     let mut process = Process::start(&driver);
     let about = json!({"metadata": {"name": NAME}, "spec": {"attachRequired": false}});
-    create(Api::<CSIDriver>::all(c.client.clone()), about).await;
+    create(Api::<CSIDriver>::all(c.client.clone().into()), about).await;
     for name in ["left", "right"] {
         bound_claim(c, name, json!({}), json!({"csi": {"driver": NAME, "volumeHandle": "shared"}})).await;
     }
@@ -77,7 +77,8 @@ pub async fn csi_volumes_recover_from_failures(c: &mut Cluster) {
     driver.fail("NodeGetInfo", Some("13 no luck"));
     c.start_kubelet().await;
     c.eventually("the driver is gone from the CSINode", || async {
-        let found = Api::<CSINode>::all(c.client.clone()).get(NODE).await.map_err(|e| e.to_string())?;
+        let found =
+            Api::<CSINode>::all(c.client.clone().into()).get(NODE).await.map_err(|e| e.to_string())?;
         if found.spec.drivers.iter().all(|d| d.name != NAME) { Ok(()) } else { Err(format!("{found:?}")) }
     })
     .await;

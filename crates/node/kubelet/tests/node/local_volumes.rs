@@ -161,7 +161,7 @@ pub async fn local_block_device_is_formatted_shared_and_resized(c: &mut Cluster)
     spec["local"]["fsType"] = json!("xfs");
     bound_claim(c, "mistyped", json!({}), spec).await;
     c.pod("mistaken", pod_with_claims(&["mistyped"])).await;
-    let events: kube::Api<k8s_openapi::api::core::v1::Event> = kube::Api::all(c.client.clone());
+    let events: kube::Api<k8s_openapi::api::core::v1::Event> = kube::Api::all(c.client.clone().into());
     let selector = "reason=FailedMountOnFilesystemMismatch,involvedObject.name=pv-mistyped";
     c.eventually("the PV has an event", || async {
         let found = events.list(&kube::api::ListParams::default().fields(selector)).await.unwrap();

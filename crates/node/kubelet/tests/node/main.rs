@@ -2,6 +2,7 @@
 //!
 //! Needs root. The binary is its own shim, so it has a `main` instead of the test harness. The selected tests
 //! run one after the other on one node.
+#![allow(clippy::disallowed_types, reason = "tests act as outside clients")]
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, reason = "a test")]
 
 mod claims;
@@ -355,7 +356,7 @@ async fn probes_set_readiness_and_restart_containers(c: &mut Cluster) {
     )
     .await;
     c.eventually("the probe is tried again", || async {
-        let api: kube::Api<Event> = kube::Api::namespaced(c.client.clone(), "default");
+        let api: kube::Api<Event> = kube::Api::namespaced(c.client.clone().into(), "default");
         let list = api.list(&ListParams::default().fields("involvedObject.name=odd")).await.unwrap();
         let prefix = "Liveness probe errored and resulted in unknown state: ";
         let is_probe_error = |e: &&Event| e.message.as_ref().is_some_and(|m| m.starts_with(prefix));
@@ -493,7 +494,7 @@ async fn containers_survive_a_kubelet_restart(c: &mut Cluster) {
 
 /// A node that was deleted comes back without waiting for the next report of its status.
 async fn deleted_node_registers_again(c: &mut Cluster) {
-    let nodes: Api<Node> = Api::all(c.client.clone());
+    let nodes: Api<Node> = Api::all(c.client.clone().into());
     let old = nodes.get(support::NODE).await.unwrap();
     nodes.delete(support::NODE, &DeleteParams::default()).await.unwrap();
     c.eventually("registered again", || async {
@@ -519,7 +520,7 @@ fn get(url: &str, more: &[&str]) -> String {
 }
 
 async fn kubelet_api_requires_authentication_and_authorization(c: &mut Cluster) {
-    let nodes: kube::Api<k8s_openapi::api::core::v1::Node> = kube::Api::all(c.client.clone());
+    let nodes: kube::Api<k8s_openapi::api::core::v1::Node> = kube::Api::all(c.client.clone().into());
     let node = serde_json::to_value(nodes.get(support::NODE).await.unwrap()).unwrap();
     let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().unwrap();
     let (cert, key) = c.unauthorized_client("stranger");

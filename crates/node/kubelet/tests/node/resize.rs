@@ -7,7 +7,7 @@ use crate::support::Cluster;
 
 /// Waits for the event that a resize to an amount is done.
 async fn completed(c: &Cluster, amount: &str) {
-    let events: kube::Api<Event> = kube::Api::namespaced(c.client.clone(), "default");
+    let events: kube::Api<Event> = kube::Api::namespaced(c.client.clone().into(), "default");
     c.eventually("the end of the resize is reported", || async {
         let list = events.list(&kube::api::ListParams::default()).await.map_err(|e| e.to_string())?.items;
         let ends = list.iter().filter(|event| event.reason.as_deref() == Some("ResizeCompleted"));

@@ -19,7 +19,7 @@ fn connections_to(port: i32) -> Vec<String> {
 pub async fn streams_to_the_servers_own_kubelet_use_no_socket(c: &mut Cluster) {
     c.pod("bulk", json!({"terminationGracePeriodSeconds": 0, "containers": [sh("sleep 1000")]})).await;
     c.phase("bulk", "Running").await;
-    let node = kube::Api::<Node>::all(c.client.clone()).get(NODE).await.unwrap();
+    let node = kube::Api::<Node>::all(c.client.clone().into()).get(NODE).await.unwrap();
     let port = node.status.unwrap().daemon_endpoints.unwrap().kubelet_endpoint.unwrap().port;
     let earlier = connections_to(port);
     let follow = LogParams { follow: true, ..LogParams::default() };

@@ -36,7 +36,7 @@ async fn pod_in_user_namespace(c: &Cluster, name: &str, host: &std::path::Path) 
 }
 
 pub async fn pods_get_separate_user_namespaces(c: &mut Cluster) {
-    let nodes: kube::Api<k8s_openapi::api::core::v1::Node> = kube::Api::all(c.client.clone());
+    let nodes: kube::Api<k8s_openapi::api::core::v1::Node> = kube::Api::all(c.client.clone().into());
     let status = serde_json::to_value(nodes.get(support::NODE).await.unwrap().status).unwrap();
     let built_in = ["", "runc"].map(
         |name| json!({"name": name, "features": {"recursiveReadOnlyMounts": true, "userNamespaces": true}}),

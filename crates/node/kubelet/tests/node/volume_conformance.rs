@@ -156,8 +156,8 @@ async fn check_updates(c: &mut Cluster) {
     }
     assert!(!before.contains("opt-new"), "{before}");
 
-    let configs: Api<ConfigMap> = Api::namespaced(c.client.clone(), "default");
-    let secrets: Api<Secret> = Api::namespaced(c.client.clone(), "default");
+    let configs: Api<ConfigMap> = Api::namespaced(c.client.clone().into(), "default");
+    let secrets: Api<Secret> = Api::namespaced(c.client.clone().into(), "default");
     configs.delete("opt-del", &DeleteParams::default()).await.unwrap();
     secrets.delete("opt-del", &DeleteParams::default()).await.unwrap();
     c.config_map("opt-upd", json!({"data-3": "value-3"})).await;
@@ -222,10 +222,10 @@ async fn check_many_volumes(c: &mut Cluster) {
 
 /// A volume is shared between containers, and a Secret of the same name in another namespace is not visible.
 async fn check_sharing(c: &mut Cluster) {
-    let namespaces: Api<Namespace> = Api::all(c.client.clone());
+    let namespaces: Api<Namespace> = Api::all(c.client.clone().into());
     let elsewhere = serde_json::from_value(json!({"metadata": {"name": "elsewhere"}})).unwrap();
     namespaces.create(&PostParams::default(), &elsewhere).await.unwrap();
-    let secrets: Api<Secret> = Api::namespaced(c.client.clone(), "elsewhere");
+    let secrets: Api<Secret> = Api::namespaced(c.client.clone().into(), "elsewhere");
     let other = json!({"metadata": {"name": "conf"}, "stringData": {"data-1": "another"}});
     secrets.create(&PostParams::default(), &serde_json::from_value(other).unwrap()).await.unwrap();
     c.pod(
@@ -252,7 +252,7 @@ pub(crate) async fn projected_volumes_match_the_conformance_cases(c: &mut Cluste
     let data = json!({"data-1": "value-1", "data-2": "value-2", "data-3": "value-3"});
     c.config_map("conf", data.clone()).await;
     c.secret("conf", data).await;
-    let configs: Api<ConfigMap> = Api::namespaced(c.client.clone(), "default");
+    let configs: Api<ConfigMap> = Api::namespaced(c.client.clone().into(), "default");
     let binary = json!({"binaryData": {"dump.bin": "3sr+utD+/w=="}});
     configs.patch("conf", &PatchParams::default(), &Patch::Merge(binary)).await.unwrap();
     check_contents(c).await;

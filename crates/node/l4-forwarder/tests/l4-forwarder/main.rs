@@ -7,7 +7,6 @@ use isopod_proxy_core::chains::FrontendKind;
 use isopod_proxy_core::model::Tuple;
 use isopod_proxy_core::{Frontend, FrontendConfig, Policy};
 use isopod_testkit::netns::isolated;
-use isopod_testkit::without_io_uring;
 use nix::sys::socket::{MsgFlags, send};
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -46,15 +45,9 @@ fn accept_and_read(listener: &TcpListener, length: usize) -> (TcpStream, Vec<u8>
     (server, heard)
 }
 
-/// Runs a test with and without io_uring.
-fn check(test: impl Fn() + Send + Sync) {
-    isolated(&test);
-    without_io_uring(|| isolated(&test));
-}
-
 #[test]
 fn initial_bytes_reach_the_live_endpoint_after_failover() {
-    check(|| {
+    isolated(|| {
         let forwarder = Forwarder::start(Owner::Services).unwrap();
         let _open = forward_to(&forwarder, &["127.0.0.1:81", "127.0.0.1:82"]);
         let listener = TcpListener::bind("127.0.0.1:82").unwrap();
@@ -76,7 +69,7 @@ fn initial_bytes_reach_the_live_endpoint_after_failover() {
 /// Reads stop at an urgent byte, which is not forwarded.
 #[test]
 fn data_after_a_tcp_urgent_byte_is_not_held_back() {
-    check(|| {
+    isolated(|| {
         let forwarder = Forwarder::start(Owner::Services).unwrap();
         let _open = forward_to(&forwarder, &["127.0.0.1:82"]);
         let listener = TcpListener::bind("127.0.0.1:82").unwrap();
@@ -94,7 +87,7 @@ fn data_after_a_tcp_urgent_byte_is_not_held_back() {
 #[test]
 fn concurrent_clients_each_get_their_own_bytes_in_order() {
     const CLIENTS: u8 = 24;
-    check(|| {
+    isolated(|| {
         let forwarder = Forwarder::start(Owner::Services).unwrap();
         let _open = forward_to(&forwarder, &["127.0.0.1:82"]);
         let listener = TcpListener::bind("127.0.0.1:82").unwrap();

@@ -113,8 +113,8 @@ impl World {
         policies.take_over(attached.iter().map(|n| sandbox(*n, &[address(*n)])));
         let cluster_cidrs = ["10.42.0.0/16", "fd42::/64"].map(|range| range.parse().unwrap()).into();
         let config = Config { node_name: "node-1".into(), cluster_cidrs, is_opt_in: false };
-        let informers = Informers::new(self.api.client(), shutdown.clone());
-        let recorder = EventRecorder::new(self.api.client(), "network-policy", "node-1");
+        let informers = Informers::new(self.api.client().into(), shutdown.clone());
+        let recorder = EventRecorder::new(self.api.client().into(), "network-policy", "node-1");
         let running = tokio::spawn(policies.clone().run(config, informers, recorder, shutdown.clone()));
         (policies, shutdown, running)
     }
@@ -367,7 +367,7 @@ fn a_node_without_nftables_starts_no_pod_that_a_policy_selects() {
         on_a_node(async |world| {
             world.put_policy("deny", json!({"podSelector": {"matchLabels": {"app": "web"}}}));
             let (policies, shutdown, running) = world.start(&[0]);
-            let events = isopod_client::Api::<Event>::namespaced(world.api.client(), "ns");
+            let events = isopod_client::Api::<Event>::namespaced(world.api.client().into(), "ns");
             let deadline = Instant::now() + LIMIT;
             let event = loop {
                 if let Some(event) = events.list(&ListParams::default()).await.unwrap().items.pop() {

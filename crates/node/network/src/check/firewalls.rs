@@ -2,6 +2,7 @@
 //!
 //! Rules are read only to explain a test that has failed, never to predict its result. Matches are not evaluated: a
 //! rule counts as unconditional, as meant for pods, or as one that may apply.
+#![allow(clippy::disallowed_types, reason = "waits for the program with a timeout")]
 
 use isopod_netfilter::netlink::{Channel, Netlink, NetlinkError};
 use isopod_netfilter::ruleset::{self, Condition};

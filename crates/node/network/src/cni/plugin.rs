@@ -1,4 +1,5 @@
 //! Executes one CNI plugin, which reads its configuration and prints a result or an error.
+#![allow(clippy::disallowed_types, reason = "waits for the program with a timeout")]
 
 use super::list::Command;
 use crate::Error;

@@ -1,4 +1,5 @@
 //! Runs the programs of a host firewall.
+#![allow(clippy::disallowed_types, reason = "waits for the program with a timeout")]
 
 use isopod_netfilter::NftablesError;
 use isopod_netfilter::netlink::NetlinkError;

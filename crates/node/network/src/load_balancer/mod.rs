@@ -24,7 +24,7 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Node, Service};
 use isopod_api::view::discovery::{AddressType, EndpointSlice};
 use isopod_client::index_keys::service_of;
-use isopod_client::{Change, EventRecorder, Informer, Informers, ObjectKey, Scope};
+use isopod_client::{Change, Client, EventRecorder, Informer, Informers, ObjectKey, Scope};
 use isopod_connections::handover::{self, Departure};
 use isopod_connections::virtual_ip::Rank;
 use isopod_netfilter::Protocol;
@@ -56,7 +56,7 @@ pub struct Config {
 /// to `client` shows that they are not.
 pub fn run(
     config: Config,
-    client: kube::Client,
+    client: Client,
     informers: Informers,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
@@ -69,7 +69,7 @@ fn is_pooled(service: &Service) -> bool {
     !pool_addresses(service).is_empty()
 }
 
-async fn follow(config: Config, client: kube::Client, informers: Informers) {
+async fn follow(config: Config, client: Client, informers: Informers) {
     let (services, changed) = (informers.get::<Service>(), Arc::new(Notify::new()));
     wake_on(&services, &changed, is_pooled);
     changed.notified().await;

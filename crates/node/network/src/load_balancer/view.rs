@@ -4,7 +4,7 @@
 //! and whose cache is current. Only nodes that hold an address, or are about to, ask for checks.
 
 use isopod_api::view::core::Node;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use kube::api::ListParams;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub(super) struct ClusterView {
 
 impl ClusterView {
     /// Also returns the task that runs the checks, which never ends.
-    pub(super) fn new(client: kube::Client, node: &str) -> (Self, impl Future<Output = ()> + use<>) {
+    pub(super) fn new(client: Client, node: &str) -> (Self, impl Future<Output = ()> + use<>) {
         let (wanted, (results, currency)) = (Arc::new(Notify::new()), watch::channel(Currency::default()));
         let (nodes, own) =
             (Api::<Node>::all(client), ListParams::default().fields(&format!("metadata.name={node}")));

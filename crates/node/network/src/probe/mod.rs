@@ -5,6 +5,10 @@
 //! reply counts only if it returns on the path of its request, so both nodes reach the same verdict.
 //!
 //! A node without neighbours has no socket and no timer.
+//!
+//! A direct route is added only after a probe over it has succeeded. A tunnel replaces it only if the tunnel works or
+//! the configuration forces it. A standalone kube-proxy without a pod gateway or a packet socket cannot probe, and
+//! routes directly.
 
 mod evidence;
 mod segment;
@@ -14,7 +18,7 @@ pub(crate) use evidence::Choice;
 
 use crate::links::KernelRoute;
 use crate::neighbours;
-use crate::ways::{Neighbour, Tunnel};
+use crate::path_selection::{Neighbour, Tunnel};
 use evidence::{Clock, Evidence};
 use futures::future::{pending, select_all};
 use segment::{Kind, Path, Segment};

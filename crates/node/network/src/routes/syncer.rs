@@ -2,11 +2,11 @@
 
 use super::install::{DesiredRoute, install, report};
 use crate::addresses::gateway;
+use crate::path_selection::{self, HostRoute, HostState, PeerRoutes};
 use crate::peer::{Peer, without_borrowed_keys};
 use crate::probe::Prober;
 use crate::reached::RoutedCidrs;
 use crate::silence::{Target, Targets};
-use crate::ways::{self, HostRoute, HostState, PeerRoutes};
 use crate::wireguard::{self, Key, Wireguard};
 use crate::{BRIDGE, Error, links, overlay};
 use ipnet::IpNet;
@@ -174,8 +174,9 @@ impl RouteSyncer {
         }
         let open = self.open().await?;
         let host = HostState { routes: &known, links: &links, open: &open };
-        let neighbours = own_node.map(|own| ways::neighbours(own, &peers, &host)).unwrap_or_default();
-        let ways = ways::find(own_node, &peers, &host, &self.prober.choose(neighbours, &ours));
+        let neighbours =
+            own_node.map(|own| path_selection::neighbours(own, &peers, &host)).unwrap_or_default();
+        let ways = path_selection::find(own_node, &peers, &host, &self.prober.choose(neighbours, &ours));
         for range in &ways.none {
             tracing::warn!(%range, "cannot route pod CIDR: its node has no address in this node's IP family");
         }
@@ -264,7 +265,7 @@ impl RouteSyncer {
         }
         let end = overlay::End {
             node: node.addresses[0],
-            mac: ways::mac(node.ranges[0]),
+            mac: path_selection::mac(node.ranges[0]),
             gateways: gateways.to_vec(),
         };
         let all: BTreeSet<IpAddr> = peers.iter().flat_map(|peer| peer.addresses.iter().copied()).collect();

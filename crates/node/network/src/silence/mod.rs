@@ -4,6 +4,8 @@
 //! A probe is a TCP connection attempt to a closed port of the other node's pod gateway. It takes the path of pod traffic,
 //! and that node's kernel answers it with a reset. So a node needs no support for probes, and answers them whatever its
 //! load, also while isopod restarts there. Only a node that is [stopping](departure) accepts the connection.
+//!
+//! A node avoids a silent one without changing an API object, and never drops a Service's last endpoints for that.
 
 pub(crate) mod departure;
 mod detector;

@@ -12,7 +12,7 @@ use crate::{links, overlay};
 use ipnet::IpNet;
 use isopod_api::keys::WIREGUARD;
 use isopod_api::view::core::Node;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use kube::api::{Patch, PatchParams};
 use rtnetlink::{Handle, LinkUnspec, LinkWireguard};
 use serde::{Deserialize, Serialize};
@@ -38,7 +38,7 @@ const KEEPALIVE_SECONDS: u16 = 25;
 /// WireGuard configuration of this node.
 pub struct Config {
     /// A client that may patch this node's Node object.
-    pub client: kube::Client,
+    pub client: Client,
     /// Whether WireGuard is enabled. If not, the annotation from a previous run is removed.
     pub on: bool,
     /// Where the key is kept.

@@ -107,11 +107,12 @@ impl Node {
                 network.attach(request).await.unwrap();
             }
             let (_, hidden) = watch::channel(hidden);
-            let wireguard = wireguard::Config { client: api.client(), on, state_dir, endpoint: None, hidden };
+            let wireguard =
+                wireguard::Config { client: api.client().into(), on, state_dir, endpoint: None, hidden };
             let overlay =
                 Some(routes::OverlayConfig { is_forced, wireguard, routed: network.routed.clone() });
             let config = routes::Config { node_name: name, cluster_cidrs, overlay };
-            routes::run(api.client(), config, stop).await.unwrap();
+            routes::run(api.client().into(), config, stop).await.unwrap();
         };
         let thread = std::thread::spawn(move || {
             machine.within(|| {

@@ -50,7 +50,7 @@ fn routes_follow_added_changed_and_deleted_nodes() {
             let shutdown = CancellationToken::new();
             let cluster = vec!["10.42.0.0/16".parse().unwrap()];
             let config = routes::Config { node_name: "me".into(), cluster_cidrs: cluster, overlay: None };
-            let task = tokio::spawn(routes::run(api.client(), config, shutdown.clone()));
+            let task = tokio::spawn(routes::run(api.client().into(), config, shutdown.clone()));
             routes_become(&["10.42.1.0/24 via 192.0.2.2 dev eth0 proto 118"]).await;
             put_node(&api, "two", "10.42.1.0/24", "192.0.2.3");
             put_node(&api, "three", "10.42.2.0/24", "192.0.2.4");

@@ -2,6 +2,7 @@
 //!
 //! Rules are never written with `nft`. But an administrator may save the ruleset with it and load that at boot, and one
 //! rule that it cannot parse then fails the host's whole firewall.
+#![allow(clippy::disallowed_types, reason = "waits for the program with a timeout")]
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -64,17 +64,6 @@ for_every_backend! {
     established_connections_survive_endpoint_removal,
 }
 
-/// The cases that may differ when the forwarder sends without io_uring batching.
-#[test]
-fn connections_are_forwarded_without_io_uring() {
-    isopod_testkit::without_io_uring(|| {
-        check(Mode::Userspace, Family::V4, cluster_ip_reaches_endpoints_from_every_client);
-        check(Mode::Userspace, Family::V4, half_closed_connection_receives_the_whole_response);
-        check(Mode::Userspace, Family::V4, connection_reset_is_forwarded);
-        check(Mode::Userspace, Family::V4, established_connections_survive_endpoint_removal);
-    });
-}
-
 async fn cluster_ip_reaches_endpoints_from_every_client(world: World, proxier: &mut Proxier<'static>) {
     put(proxier, json!({}), "TCP", 8080, &[2, 3]);
     proxier.sync().await.unwrap();

@@ -123,7 +123,7 @@ impl Node {
         let config =
             Config { mode, cluster_cidrs: vec!["10.42.0.0/16".parse().unwrap()], ..Config::new("node-1") };
         let shutdown = CancellationToken::new();
-        let proxy = isopod_proxy::run(config, self.api.client(), shutdown.clone());
+        let proxy = isopod_proxy::run(config, self.api.client().into(), shutdown.clone());
         (shutdown, tokio::spawn(proxy))
     }
 }
@@ -288,7 +288,7 @@ fn udp_flows_are_still_served_after_a_mode_change() {
 fn proxy_start_records_a_node_event() {
     on_a_node(async |node| {
         let (shutdown, proxy) = node.start(Some(Mode::Userspace));
-        let events = isopod_client::Api::<Event>::namespaced(node.api.client(), "default");
+        let events = isopod_client::Api::<Event>::namespaced(node.api.client().into(), "default");
         let first = async {
             loop {
                 if let Some(event) = events.list(&ListParams::default()).await.unwrap().items.pop() {
@@ -313,7 +313,7 @@ fn node_port_in_use_records_a_service_warning_event() {
         put_service(&node.api, "Local");
         put_slice(&node.api, &["10.42.0.2"]);
         let (shutdown, proxy) = node.start(Some(Mode::Userspace));
-        let events = isopod_client::Api::<Event>::namespaced(node.api.client(), "ns");
+        let events = isopod_client::Api::<Event>::namespaced(node.api.client().into(), "ns");
         let recorded_events = loop {
             let recorded_events = events.list(&ListParams::default()).await.unwrap().items;
             if recorded_events.len() >= holders.len() {
@@ -368,7 +368,7 @@ async fn dns_goes_to_the_local_server(node: Node, mode: Mode) {
         ..Config::new("node-1")
     };
     let shutdown = CancellationToken::new();
-    let proxy = tokio::spawn(isopod_proxy::run(config, api.client(), shutdown.clone()));
+    let proxy = tokio::spawn(isopod_proxy::run(config, api.client().into(), shutdown.clone()));
     let answers = async |what: &str, server: &str| {
         let ask = |ask: fn(&str) -> ProbeResult| ask("10.43.0.10:53").server() == Some(server);
         becomes(what, || (0..8).all(|_| ask(ask_udp) && ask(ask_tcp))).await;

@@ -18,10 +18,10 @@ use rustix::fs::{
 };
 use tar::{Builder, EntryType, Header};
 
-use crate::error::{Context, Error};
 use crate::images::{LowerEntry, LowerLayers};
 use crate::layer_format::LayerFormat;
 use crate::snapshot::CopyTime;
+use isopod_shim::error::{Context, Error};
 
 /// The whiteout prefix of the OCI image specification, which marks a deleted file.
 const REMOVED: &str = ".wh.";

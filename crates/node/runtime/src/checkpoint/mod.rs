@@ -4,6 +4,7 @@
 //! The archive has the same layout as containerd's and CRI-O's, which `checkpointctl` reads: `config.dump`,
 //! `spec.dump`, `checkpoint/`, `rootfs-diff.tar`, `container.log`, `dump.log`. It contains the container's memory, so
 //! only root can read it.
+#![allow(clippy::disallowed_types, reason = "waits for the program with a timeout")]
 
 mod diff;
 
@@ -20,11 +21,11 @@ use serde_json::json;
 use tokio::process::Command;
 
 use crate::client::blocking;
-use crate::error::{Context, Error};
 use crate::images::NodeImages;
 use crate::record::ContainerRecord;
 use crate::runtime::{Container, Inner};
 use crate::snapshot::Snapshot;
+use isopod_shim::error::{Context, Error};
 
 /// The timeout for CRIU if the caller sets none.
 const TIME_MAX: Duration = Duration::from_secs(600);

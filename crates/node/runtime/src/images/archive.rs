@@ -19,7 +19,7 @@ use members::Archive;
 use super::digest::DigestReader;
 use super::layers::Keep;
 use super::{ImageConfig, ImageStore, ImportOptions, parse_reference};
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 /// Imports every image of the archive, unless that would make the kubelet evict pods.
 pub(crate) fn import(store: &ImageStore, path: &Path, options: &ImportOptions) -> Result<Vec<String>, Error> {

@@ -12,7 +12,7 @@ use nix::libc;
 use tokio::sync::oneshot;
 
 use crate::client::blocking;
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 const THREAD_NAME: &str = "image-layer";
 /// A ninth of the CPU time of a normal thread that competes for the same core.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 
 use super::go_json;
-use crate::error::Error;
+use isopod_shim::error::Error;
 
 /// The runtime settings in an image configuration.
 #[derive(Debug, Clone, Default)]

@@ -16,8 +16,8 @@ use super::digest::DigestReader;
 use super::layers::Keep;
 use super::{DOCUMENT_BYTES_MAX, ImageConfig, ImageStore, Usage, parse_reference};
 use crate::copies::{copy_metadata, copy_tree, open_below};
-use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
+use isopod_shim::error::{Context, Error};
 
 /// An index may hold an index; deeper nesting has no use.
 const NESTING_MAX: usize = 3;

@@ -30,7 +30,7 @@ use super::slots::by_memory;
 use super::stack::LayerStack;
 use super::unpack::LAYER_BYTES_MAX;
 use super::{ImageStore, background};
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 /// Layers of one image downloaded at once. Each has its own connection, so this hides the latency of small layers.
 const PARALLEL_LAYERS: usize = 6;

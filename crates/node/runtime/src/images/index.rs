@@ -12,8 +12,8 @@ use isopod_files::atomic::Options;
 
 use super::ImageStore;
 use super::config::chain_id;
-use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
+use isopod_shim::error::{Context, Error};
 
 /// An image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

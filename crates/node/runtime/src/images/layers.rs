@@ -25,8 +25,8 @@ use super::slots::by_memory;
 use super::stack::LayerStack;
 use super::unpack::{LAYER_BYTES_MAX, OnFile, Unpacked, unpack_entries};
 use super::{ImageConfig, ImageRecord, ImageStore, Usage, background, durable};
-use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
+use isopod_shim::error::{Context, Error};
 
 /// Limit on the layers of an image. The mount options of overlayfs have one page, which fits this many directory names
 /// of up to 14 digits.

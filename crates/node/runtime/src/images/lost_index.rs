@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ImageStore;
 use super::index::{Index, remove_tree, write_atomically};
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 const PREFIX: &str = "lost-";
 const USERS: &str = "users.json";

@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use nix::fcntl::AT_FDCWD;
 
-use crate::error::Error;
 use crate::layer_format::LayerFormat;
+use isopod_shim::error::Error;
 
 /// Layers, or the same directory in several of them. Nothing changes them once they are unpacked.
 #[derive(Debug, Default)]

@@ -41,7 +41,6 @@ mod shared;
 mod slots;
 mod stack;
 mod unpack;
-mod users;
 mod zstd;
 
 use std::path::{Path, PathBuf};
@@ -52,6 +51,7 @@ pub use content::{ContentStore, StoredImage};
 use index::Index;
 pub(crate) use index::remove_tree;
 pub use index::{ImageRecord, LayerRecord};
+use isopod_shim::users;
 use keyed_locks::KeyedLocks;
 #[cfg(test)]
 pub(crate) use layers::LAYERS_MAX;
@@ -69,9 +69,9 @@ pub use users::{User, resolve_user};
 
 use isopod_cri::Reference;
 
-use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
 use crate::snapshotter::{Snapshotter, probe_overlay, probe_space};
+use isopod_shim::error::{Context, Error};
 
 /// Largest manifest, configuration or index document that is read: registries limit manifests to 4 MiB.
 pub(crate) const DOCUMENT_BYTES_MAX: u64 = 4 * 1024 * 1024;

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use super::index::Index;
 use super::{Credentials, ImageRecord, ImageStore, Registries, Usage};
 use crate::client::blocking;
-use crate::error::Error;
 use crate::snapshotter::Snapshotter;
+use isopod_shim::error::Error;
 
 /// The image stores of a node that shares its images.
 #[derive(Debug, Clone)]

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use super::digest::DigestReader;
 use super::layers::Keep;
 use super::{ImageConfig, ImageStore, parse_reference};
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 /// How to pack a program.
 #[derive(Debug, Clone)]

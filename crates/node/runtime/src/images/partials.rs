@@ -4,7 +4,7 @@ use std::fs::File;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 
 use super::ImageStore;
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 /// How long a partial download is kept for resuming. The kubelet retries at least every five minutes.
 const PARTIAL_SECONDS_MAX: i64 = 3600;

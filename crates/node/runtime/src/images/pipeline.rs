@@ -13,7 +13,7 @@ use super::background;
 use super::digest::Hasher;
 use super::gzip::Members;
 use super::zstd::Frames;
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 /// Large enough that a handover costs little, and small enough for the CPU's cache.
 const CHUNK_BYTES: usize = 256 << 10;

@@ -16,7 +16,7 @@ use super::{
     Credentials, DOCUMENT_BYTES_MAX, ImageConfig, ImageRecord, ImageStore, Registries, parse_reference,
 };
 use crate::client::blocking;
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 impl ImageStore {
     /// Pulls an image. What a failed pull has stored stays for the next one, unless the disk is full.

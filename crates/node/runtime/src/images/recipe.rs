@@ -7,6 +7,7 @@
 //! `images/recipes/<chain ID>` is a gzip stream of records: a kind byte, a big-endian `u32` and that many bytes. A
 //! file's record has its size as a `u64` and then its path.
 
+use isopod_dir_tree::open_confined;
 use std::cell::RefCell;
 use std::ffi::OsStr;
 use std::fs::File;
@@ -17,12 +18,12 @@ use std::path::{Path, PathBuf};
 use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag};
 use tempfile::NamedTempFile;
 
 use super::ImageStore;
 use super::index::RECIPES;
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 const LITERAL: u8 = 0;
 const FILE: u8 = 1;
@@ -136,7 +137,7 @@ pub(super) fn rebuild(recipe: File, layer: &File, to: &mut impl Write) -> io::Re
 fn open_file(layer: &File, path: &OsStr) -> io::Result<File> {
     let open = |flags| {
         let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_IN_ROOT);
-        openat2(layer, path, how).map(File::from)
+        open_confined(layer, path, how).map(File::from)
     };
     match open(OFlag::O_PATH)?.metadata()?.is_file() {
         true => Ok(open(OFlag::O_RDONLY)?),

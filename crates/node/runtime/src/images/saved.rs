@@ -11,9 +11,9 @@ use std::path::{Path, PathBuf};
 
 use super::index::Index;
 use super::{ClusterImages, DOCUMENT_BYTES_MAX, ImageRecord, ImageStore, LayerRecord};
-use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
 use crate::snapshotter::probe_overlay;
+use isopod_shim::error::{Context, Error};
 
 /// Limit on an index from elsewhere, which is read into memory. It fits thousands of images.
 const INDEX_BYTES_MAX: u64 = 16 << 20;

@@ -3,6 +3,8 @@
 //! The nodes run in other PID and mount namespaces, or not at all, so what they use is read from their container
 //! records. There is no lease that could outlive a deleted cluster. A cluster that was copied from a snapshot also has
 //! a store of [saved images](super::saved), which needs no protection: it has its own links to the files.
+//!
+//! A node never removes an image from this store.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -11,9 +13,9 @@ use isopod_cri::Reference;
 
 use super::ImageStore;
 use super::index::Index;
-use crate::error::{Context, Error};
 use crate::record::containers_images;
 use crate::snapshotter::Snapshotter;
+use isopod_shim::error::{Context, Error};
 
 /// The lock that is shared while containers are created, and exclusive while images are removed.
 const CREATING: &str = "creating";

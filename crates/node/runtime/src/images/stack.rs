@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::error::Error;
+use isopod_shim::error::Error;
 
 /// The layers of an image that is being installed. Clones share their state.
 #[derive(Clone)]

@@ -17,13 +17,13 @@ use cgroup_files::CgroupFiles;
 pub(crate) use families::descriptors;
 use families::{LABELS, PREFIX};
 
-use crate::cgroup::Cgroups;
 use crate::client::blocking;
 use crate::clock::now;
-use crate::error::Error;
 use crate::images::Usage;
 use crate::runtime::{Container, Inner, Sandbox};
 use crate::usage::interface_counters;
+use isopod_shim::cgroup::Cgroups;
+use isopod_shim::error::Error;
 
 /// The kernel's defaults for a cgroup: the quota period in microseconds, and the shares.
 const CPU_PERIOD: u64 = 100_000;

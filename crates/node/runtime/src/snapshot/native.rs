@@ -18,9 +18,9 @@ use nix::sys::stat::{FileStat, Mode, mkdirat};
 use nix::unistd::linkat;
 
 use crate::copies::{copy_file, copy_metadata, open_below};
-use crate::error::{Context, Error};
 use crate::images::LowerLayers;
-use crate::userns::Mapping;
+use isopod_shim::error::{Context, Error};
+use isopod_shim::userns::Mapping;
 
 /// The file in a container's directory whose mtime is the end of the copy.
 const COPIED: &str = "copied";
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
     use crate::attributes;
     use crate::layer_format::{FORMATS, LayerFormat};
-    use crate::userns::Range;
+    use isopod_shim::userns::Range;
     use std::fs;
     use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 

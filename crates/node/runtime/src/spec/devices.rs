@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::StagedMount;
 use crate::Error;
-use crate::cgroup::Cgroups;
-use crate::error::Context;
+use isopod_shim::cgroup::Cgroups;
+use isopod_shim::error::Context;
 
 /// Devices that the OCI runtime gives to every container.
 const STANDARD: &[&str] = &["/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom", "/dev/tty"];
@@ -216,7 +216,7 @@ pub(super) fn staged(
 
 /// Device access rules, the same on cgroup v1 and v2 and as in runc: everything is denied except the given devices and
 /// the defaults of every container.
-pub(crate) fn rules(
+pub fn rules(
     container: &ContainerConfig,
     security: &LinuxContainerSecurityContext,
 ) -> Result<Vec<Value>, Error> {

@@ -17,21 +17,19 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use isopod_cri::v1::{ContainerConfig, LinuxContainerSecurityContext, NamespaceMode, PodSandboxConfig};
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 pub(crate) use devices::Node;
-#[cfg(test)]
-pub(crate) use devices::rules as device_rules;
+pub use devices::rules as device_rules;
+pub(crate) use isopod_shim::protocol::StagedMount;
 pub(crate) use namespaces::{Namespaces, PidNamespace};
 pub(crate) use resources::{limits, update_resources};
-#[cfg(test)]
-pub(crate) use seccomp::default as default_seccomp;
+pub use seccomp::default as default_seccomp;
 pub(crate) use seccomp::has_default_seccomp;
 
 use crate::Error;
 use crate::images::{ImageConfig, User};
-use crate::userns::Mapping;
+use isopod_shim::userns::Mapping;
 
 /// The inputs of an OCI spec.
 pub(crate) struct Input<'a> {
@@ -82,25 +80,6 @@ pub(crate) enum Staging {
     /// In a minimal root with the container's other files, since the pod's root user creates the container and cannot
     /// enter the host's directories. See `shim/bare_root.rs`.
     BareRoot,
-}
-
-/// A mount source that the OCI spec has as `target`, and that the shim opens. See `shim/stage.rs`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct StagedMount {
-    pub(crate) source: PathBuf,
-    pub(crate) target: PathBuf,
-    /// Device and inode that the source must have.
-    pub(crate) identity: Option<(u64, u64)>,
-    /// Whether to idmap it into the pod's user namespace.
-    #[serde(default)]
-    pub(crate) mapped: bool,
-}
-
-impl StagedMount {
-    /// A source that is neither checked nor idmapped.
-    pub(crate) fn plain(source: impl Into<PathBuf>, target: impl Into<PathBuf>) -> Self {
-        Self { source: source.into(), target: target.into(), identity: None, mapped: false }
-    }
 }
 
 /// The security context of a container, or the default one.

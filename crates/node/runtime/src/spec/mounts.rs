@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 
 use super::{CgroupMounts, Input, StagedMount, Staging};
 use crate::Error;
-use crate::error::Context;
-use crate::userns::Mapping;
+use isopod_shim::error::Context;
+use isopod_shim::userns::Mapping;
 
 /// Where a legacy shim expects a volume that belongs at `/dev`; it moves it there itself.
 const LEGACY_DEV: &str = "/dev/.node";

@@ -5,7 +5,7 @@ use serde_json::{Map, Value, json};
 
 use super::devices::{Node, rules};
 use crate::Error;
-use crate::cgroup::Limits;
+use isopod_shim::cgroup::Limits;
 
 pub(super) fn resources(
     container: &ContainerConfig,

@@ -132,7 +132,7 @@ fn requested(security: &LinuxContainerSecurityContext) -> Result<SecurityProfile
     Ok(SecurityProfile { profile_type: kind as i32, localhost_ref: path.clone() })
 }
 
-pub(crate) fn default(capabilities: &CapsHashSet, machine: &str) -> Value {
+pub fn default(capabilities: &CapsHashSet, machine: &str) -> Value {
     let architectures: &[&str] = match machine {
         "x86_64" => &["SCMP_ARCH_X86_64", "SCMP_ARCH_X86", "SCMP_ARCH_X32"],
         "aarch64" => &["SCMP_ARCH_AARCH64", "SCMP_ARCH_ARM"],

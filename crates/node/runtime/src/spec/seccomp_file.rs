@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::Error;
-use crate::error::Context;
+use isopod_shim::error::Context;
 
 /// Largest file; Docker's default profile has 14 KiB.
 const BYTES_MAX: u64 = 1024 * 1024;

@@ -16,6 +16,7 @@ use isopod_runtime::Runtime;
 const DIRECTORY: &str = "ISOPOD_TEST_CRASH_DIRECTORY";
 
 #[tokio::test(flavor = "multi_thread")]
+#[allow(clippy::disallowed_methods, reason = "a setting of the tests")]
 async fn a_server_that_is_killed() {
     let Ok(dir) = std::env::var(DIRECTORY) else { return };
     let runtime = Runtime::open(crate::support::config(dir.as_ref())).await.unwrap();

@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::*;
-use isopod_streaming::Handover;
+use isopod_streaming::PendingUpgrade;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, Command};
@@ -79,7 +79,7 @@ impl Api {
         } else {
             return json_response(&self.document(&path));
         };
-        let client = Handover::take(&mut request);
+        let client = PendingUpgrade::take(&mut request);
         *request.uri_mut() = url.parse().unwrap();
         self.node.runtime.streaming_server().unwrap().respond(&request.map(drop), client).map(Full::new)
     }

@@ -1,4 +1,5 @@
 //! Integration tests of the container runtime, with containers that really run. Needs root.
+#![allow(clippy::disallowed_types, reason = "tests act as outside clients")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod archives;

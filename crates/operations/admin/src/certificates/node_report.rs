@@ -7,8 +7,8 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::core::Node;
 use isopod_backoff::Backoff;
 use isopod_cli::output::format_error;
-use isopod_client::Api;
 use isopod_client::node_certificate::{CLIENT_FILE, CaBundles, SERVING_FILE};
+use isopod_client::{Api, Client};
 use isopod_installation::admin;
 use isopod_installation::role::Role;
 use isopod_pki::rotation::Stage;
@@ -64,7 +64,7 @@ pub(super) fn stored_bundles(data_dir: &Path) -> Result<CaBundles> {
 pub fn report(
     data_dir: &Path,
     node: &str,
-    client: kube::Client,
+    client: Client,
     bundles: watch::Receiver<CaBundles>,
     shutdown: &CancellationToken,
 ) {
@@ -73,13 +73,7 @@ pub fn report(
 }
 
 /// As [`report`] for a server's node, whose CAs change only with a restart.
-pub fn report_server(
-    data_dir: &Path,
-    node: &str,
-    pki: &Pki,
-    client: kube::Client,
-    shutdown: &CancellationToken,
-) {
+pub fn report_server(data_dir: &Path, node: &str, pki: &Pki, client: Client, shutdown: &CancellationToken) {
     let [client_ca, serving] = [&pki.client_ca, &pki.serving_ca].map(|ca| ca.certificate_pem().to_owned());
     let (_, bundles) = watch::channel(CaBundles { client: client_ca, serving });
     report(data_dir, node, client, bundles, shutdown);

@@ -18,7 +18,7 @@ use isopod_installation::node::hostname;
 use isopod_installation::role::has_external_store;
 use isopod_local_volume::backups::{Record, RepositoryHealth, Run};
 use isopod_local_volume::messages::DEFAULT_FREEZE_SECONDS_MAX;
-use isopod_store_snapshot::{Protection, SnapshotLocation, ask};
+use isopod_store_snapshot::{Protection, SnapshotLocation, control_client};
 use serde::{Deserialize, Serialize};
 
 use super::contents::{Entry, FORMAT, MANIFEST, Manifest, OBJECTS, SNAPSHOT, Work};
@@ -348,7 +348,7 @@ fn snapshot(data_dir: &Path, files: &Path) -> Result<String> {
     );
     let place = SnapshotLocation::Directory(files.to_owned());
     let taken = wait(async {
-        let begun = ask::begin(data_dir, &Protection::Plain).await?;
+        let begun = control_client::begin(data_dir, &Protection::Plain).await?;
         isopod_store_snapshot::finish(begun, "backup", &place, data_dir).await
     })?;
     fs::rename(files.join(taken.name.file()), files.join(SNAPSHOT))?;

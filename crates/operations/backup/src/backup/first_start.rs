@@ -10,11 +10,11 @@ use futures::future::BoxFuture;
 use isopod_api::keys::{BACKUP_ERROR, LOCAL_PROVISIONER};
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Node, PersistentVolume, Pod};
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::{AnyObject, View};
 use isopod_backoff::Exponential;
 use isopod_cli::output::format_error;
-use isopod_client::Api;
 use isopod_client::api_error::has_code;
+use isopod_client::{Api, Client};
 use isopod_rules::local_volumes::{ClassPath, LOCAL_VOLUME_DIR, VolumeRoot, is_shared};
 use isopod_rules::pod::is_terminal;
 use jiff::Timestamp;
@@ -81,7 +81,7 @@ impl Restored {
     }
 
     /// Each step is struck from the record once it is done, since a repetition would undo what users have done since.
-    async fn apply(mut self, api: &kube::Client, node: &str, data_dir: &Path) -> Result<()> {
+    async fn apply(mut self, api: &Client, node: &str, data_dir: &Path) -> Result<()> {
         let path = data_dir.join(FINISHED);
         let save = |left: &Self| -> Result<()> {
             Ok(isopod_pki::write_private(&path, &serde_json::to_vec_pretty(left)?)?)
@@ -130,7 +130,7 @@ impl Restored {
         }
     }
 
-    async fn assign_volumes(&self, api: &kube::Client, root: &VolumeRoot) -> Result<()> {
+    async fn assign_volumes(&self, api: &Client, root: &VolumeRoot) -> Result<()> {
         let volumes = Api::<PersistentVolume>::all(api.clone());
         for name in self.volumes.iter().chain(&self.unused_volumes) {
             let Some(mut volume) = volumes.get_opt(name).await? else { continue };
@@ -145,7 +145,7 @@ impl Restored {
 }
 
 /// The backup has no files of VolumeSnapshots and skipped volumes, so these still name the original cluster's directories.
-async fn retain_shared_files(api: &kube::Client) -> Result<()> {
+async fn retain_shared_files(api: &Client) -> Result<()> {
     let volumes = Api::<PersistentVolume>::all(api.clone());
     let patch = Patch::Merge(isopod_api::json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
     for volume in volumes.list(&ListParams::default()).await?.items.iter().filter(|volume| is_shared(volume))
@@ -153,7 +153,7 @@ async fn retain_shared_files(api: &kube::Client) -> Result<()> {
         unless_gone(volumes.patch(volume.name(), &PatchParams::default(), &patch).await)?;
     }
     let kind = GroupVersionKind::gvk("snapshot.storage.k8s.io", "v1", "VolumeSnapshotContent");
-    let contents = Api::<CustomObject>::all_with(api.clone(), &ApiResource::from_gvk(&kind));
+    let contents = Api::<AnyObject>::all_with(api.clone(), &ApiResource::from_gvk(&kind));
     let all = match contents.list(&ListParams::default()).await {
         Err(error) if has_code(&error, 404) => return Ok(()),
         list => list?.items,
@@ -174,7 +174,7 @@ async fn retain_shared_files(api: &kube::Client) -> Result<()> {
 
 /// The store's snapshot precedes the volumes, so it has the errors of the backup before. Assigning a volume removes them, but
 /// a shared one is not assigned.
-async fn forget_backup_errors(api: &kube::Client) -> Result<()> {
+async fn forget_backup_errors(api: &Client) -> Result<()> {
     let volumes = Api::<PersistentVolume>::all(api.clone());
     let patch = Patch::Merge(isopod_api::json!({"metadata": {"annotations": {BACKUP_ERROR: null}}}));
     for volume in volumes.list(&ListParams::default()).await?.items.iter().filter(|volume| is_shared(volume))
@@ -193,12 +193,12 @@ fn is_bare(pod: &Pod) -> bool {
     !has_controller(pod) && !is_terminal(pod) && !pod.metadata().is_deleting()
 }
 
-fn pods_beside(api: &kube::Client, pod: &Pod) -> Api<Pod> {
+fn pods_beside(api: &Client, pod: &Pod) -> Api<Pod> {
     Api::namespaced(api.clone(), pod.namespace())
 }
 
 /// Succeeds too if someone else has created it, or has deleted its namespace.
-async fn create_again(api: &kube::Client, pod: &Pod) -> Result<()> {
+async fn create_again(api: &Client, pod: &Pod) -> Result<()> {
     let pods = pods_beside(api, pod);
     let Some(found) = pods.get_opt(pod.name()).await? else {
         return Ok(unless_gone(pods.create(&PostParams::default(), pod).await)?);
@@ -221,7 +221,7 @@ pub fn refuse_unfinished(data_dir: &Path) -> Result<()> {
 }
 
 /// Finishes a restore, if there was one. `node` is the server's.
-pub fn run(api: kube::Client, node: String, data_dir: PathBuf) -> BoxFuture<'static, ()> {
+pub fn run(api: Client, node: String, data_dir: PathBuf) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         for tries in 0.. {
             let applied = match read::<Restored>(&data_dir.join(FINISHED)) {

@@ -10,8 +10,8 @@ use isopod_api::view::core::{ConfigMap, PersistentVolume};
 use isopod_backup_repository::Backup;
 use isopod_cli::output::format_error;
 use isopod_cli::wait::in_time;
-use isopod_client::Api;
 use isopod_client::api_error::has_code;
+use isopod_client::{Api, Client};
 use isopod_installation::admin::admin_client;
 use isopod_installation::process::Process;
 use isopod_local_volume::backups::{CONFIG_MAP, NAMESPACE, Record, RepositoryHealth, Run};
@@ -25,13 +25,13 @@ use crate::wait;
 /// Other servers may write at the same time.
 pub(super) const TRIES: usize = 5;
 
-pub(super) async fn read(api: &kube::Client) -> Result<Record> {
+pub(super) async fn read(api: &Client) -> Result<Record> {
     let map = Api::<ConfigMap>::namespaced(api.clone(), NAMESPACE).get_opt(CONFIG_MAP).await;
     Ok(map.context("failed to get the record of backups")?.as_ref().map(Record::of).unwrap_or_default())
 }
 
 /// Changes the record, and returns it.
-pub(super) async fn update(api: &kube::Client, change: &(dyn Fn(&mut Record) + Sync)) -> Result<Record> {
+pub(super) async fn update(api: &Client, change: &(dyn Fn(&mut Record) + Sync)) -> Result<Record> {
     let (maps, mut tries) = (Api::<ConfigMap>::namespaced(api.clone(), NAMESPACE), 0);
     loop {
         let mut map = maps.get_opt(CONFIG_MAP).await?.unwrap_or_default();
@@ -54,7 +54,7 @@ pub(super) async fn update(api: &kube::Client, change: &(dyn Fn(&mut Record) + S
 }
 
 /// Notes in each volume whether a backup has it.
-pub(super) async fn mark_volumes(api: &kube::Client, run: &Run, entries: &[Entry]) -> Result<()> {
+pub(super) async fn mark_volumes(api: &Client, run: &Run, entries: &[Entry]) -> Result<()> {
     for entry in entries {
         let annotations = match &entry.error {
             None if entry.is_unused => json!({BACKUP_ERROR: null}),

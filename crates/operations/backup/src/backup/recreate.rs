@@ -60,7 +60,7 @@ impl Prepared<'_> {
 }
 
 pub(super) struct Recreation<'a> {
-    pub(super) api: &'a kube::Client,
+    pub(super) api: &'a isopod_client::Client,
     /// The new volume of each claim; `None` for one that had no files.
     pub(super) volumes: &'a BTreeMap<String, Option<String>>,
 }
@@ -73,11 +73,15 @@ pub(super) struct Tally {
 }
 
 /// Creates an object, whose [managers](set_managers) are yet to be set.
-pub(super) fn create(api: &kube::Client, collection: &str, object: &Value) -> Result<Value, kube::Error> {
+pub(super) fn create(
+    api: &isopod_client::Client,
+    collection: &str,
+    object: &Value,
+) -> Result<Value, kube::Error> {
     request(api, "POST", &format!("{collection}?fieldManager={MANAGER}"), object)
 }
 
-fn patch(api: &kube::Client, path: &str, patch: &Value) -> Result<()> {
+fn patch(api: &isopod_client::Client, path: &str, patch: &Value) -> Result<()> {
     match request(api, "PATCH", &format!("{path}?fieldManager={MANAGER}"), patch) {
         // A policy that is newer than the object forbids any change to it.
         Err(kube::Error::Api(status)) if [400, 403, 422].contains(&status.code) => {
@@ -94,7 +98,7 @@ fn patch(api: &kube::Client, path: &str, patch: &Value) -> Result<()> {
 
 /// Gives an object the field managers of the saved one, if that has any. `uids` has the new UIDs of its owners.
 pub(super) fn set_managers(
-    api: &kube::Client,
+    api: &isopod_client::Client,
     path: &str,
     saved: &Value,
     uids: &HashMap<&str, String>,

@@ -10,7 +10,7 @@ use isopod_registry::DIRECTORY;
 use crate::wait;
 
 /// Adds this server's registry to the files of a backup.
-pub(super) fn save(api: &kube::Client, server: &str, data_dir: &Path, files: &Path) -> Result<()> {
+pub(super) fn save(api: &isopod_client::Client, server: &str, data_dir: &Path, files: &Path) -> Result<()> {
     let owner =
         wait(NodeSettings::fetch(api.clone())).ok().and_then(|settings| settings.images.registry_server);
     if let Some(owner) = owner.filter(|owner| owner != server) {

@@ -13,7 +13,7 @@ use isopod_registry::Target;
 use crate::backup::helm;
 use crate::objects;
 
-pub(super) fn of_cluster(api: &kube::Client) -> Result<BTreeSet<Target>> {
+pub(super) fn of_cluster(api: &isopod_client::Client) -> Result<BTreeSet<Target>> {
     let mut found = BTreeSet::new();
     for (api_version, resource) in objects::stored_resources(api)? {
         // A Node lists the images that it has cached.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use isopod_api::Value;
-use isopod_api::view::CustomObject;
+use isopod_api::view::AnyObject;
 use isopod_api::view::core::{Event, Namespace, Pod};
 use isopod_api::view::discovery::EndpointSlice;
 
@@ -65,7 +65,7 @@ impl<'f> Cluster<'f> {
             Resource::EVENTS,
         ];
         resources
-            .map(|resource| self.facts.list::<CustomObject>(&resource, namespace).err())
+            .map(|resource| self.facts.list::<AnyObject>(&resource, namespace).err())
             .contains(&Some(Unknown::Pending))
     }
 
@@ -153,9 +153,4 @@ pub(super) fn first_of<T: Ord + ToString>(items: impl IntoIterator<Item = T>, co
 /// A list of a custom resource, which has no view.
 pub(super) fn items(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
-}
-
-/// A string of a custom resource.
-pub(super) fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }

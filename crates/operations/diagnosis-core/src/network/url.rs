@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use isopod_api::view::CustomObject;
+use isopod_api::view::AnyObject;
 
 use crate::network::cluster::Cluster;
 use crate::network::service::Client;
@@ -28,7 +28,7 @@ pub(super) fn follow(cluster: &Cluster<'_>, url: &http::Uri, namespace: &str) ->
     let addresses =
         host.parse().map(|ip| vec![ip]).or_else(|_| cluster.facts.addresses(&host).map(<[IpAddr]>::to_vec));
     let request = Request { host, port, is_secure, url, addresses };
-    let may_list = |resource| cluster.facts.list::<CustomObject>(&resource, None).err();
+    let may_list = |resource| cluster.facts.list::<AnyObject>(&resource, None).err();
     let refusals = [Resource::INGRESSES, Resource::SERVICES].map(may_list);
     if refusals.contains(&Some(Unknown::Pending)) {
         return vec![Step::unchecked(None, "the routes", &Unknown::Pending)];

@@ -2,6 +2,7 @@
 
 use isopod_api::view::View;
 use isopod_api::view::apps::Deployment;
+use isopod_api::view::core::ContainerPort;
 use isopod_api::view::core::{Container, ContainerStatus, Event, Pod};
 use isopod_api::{Value, json};
 
@@ -58,7 +59,7 @@ pub(super) fn members(pod: &Pod) -> impl Iterator<Item = Member<'_>> {
 
 pub(super) fn host_ports(pod: &Pod) -> Vec<i64> {
     let ports = pod.spec().containers().iter().flat_map(|one| one.ports().iter());
-    ports.filter_map(|port| port.json()["hostPort"].as_i64()).collect()
+    ports.filter_map(|port| port.field(ContainerPort::HOST_PORT).get()).collect()
 }
 
 impl<'f> Case<'_, 'f> {

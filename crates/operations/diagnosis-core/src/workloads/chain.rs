@@ -1,8 +1,11 @@
 //! The chain from one object to its root causes.
 
 use isopod_api::Value;
+use isopod_api::view::apps::Deployment;
+use isopod_api::view::autoscaling::HorizontalPodAutoscaler;
+use isopod_api::view::core::PersistentVolumeClaim;
 use isopod_api::view::core::Pod;
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::{AnyObject, View};
 use isopod_rules::pod::{is_ready, is_terminal};
 
 use super::kinds::{WORKLOADS, find, resource_of};
@@ -78,12 +81,12 @@ fn of_neighbours(scope: &Scope, subject: &Subject, pods: &[&Pod]) -> Vec<Step> {
         return Vec::new();
     }
     let list = |resource: &Resource| {
-        scope.facts.list::<CustomObject>(resource, Some(&subject.namespace)).unwrap_or_default()
+        scope.facts.list::<AnyObject>(resource, Some(&subject.namespace)).unwrap_or_default()
     };
     let mut steps = Vec::new();
     for scaler in list(&Resource::AUTOSCALERS).into_iter().map(View::json) {
-        let target = &scaler["spec"]["scaleTargetRef"];
-        if target["kind"] == subject.kind.as_str() && target["name"] == subject.name.as_str() {
+        let target = scaler.view::<HorizontalPodAutoscaler>().spec().scale_target_ref();
+        if target.kind() == subject.kind.as_str() && target.name() == subject.name.as_str() {
             workload::explain(scope, &Resource::AUTOSCALERS, scaler, &mut steps);
         }
     }
@@ -110,14 +113,17 @@ fn summary(subject: &Subject, object: &Value, pods: &[&Pod], is_alone: bool) -> 
         || pods.iter().filter(|pod| !is_terminal(pod) && !pod.metadata().deletion_timestamp().is_set());
     let ready = staying().filter(|pod| is_ready(pod)).count();
     // A rollout has more pods than replicas.
-    let replicas =
-        object["spec"]["replicas"].as_i64().filter(|count| *count > 0 && resource_of(subject).is_some());
+    let replicas = object
+        .view::<Deployment>()
+        .spec()
+        .replicas()
+        .filter(|count| *count > 0 && resource_of(subject).is_some());
     let wanted = replicas.and_then(|count| usize::try_from(count).ok()).unwrap_or_else(|| staying().count());
     let message = if condition(object, "Complete", "True").is_some()
-        || object["status"]["phase"] == "Succeeded"
+        || object.view::<Pod>().status().phase().text() == "Succeeded"
     {
         format!("{subject} has completed")
-    } else if object["status"]["phase"] == "Bound" {
+    } else if object.view::<PersistentVolumeClaim>().status().phase().text() == "Bound" {
         format!("{subject} is bound")
     } else if condition(object, "Ready", "True").is_some() {
         format!("{subject} is ready")
@@ -126,8 +132,8 @@ fn summary(subject: &Subject, object: &Value, pods: &[&Pod], is_alone: bool) -> 
         if ready < wanted {
             return Step::waiting(Cause::PodsNotReady, subject.clone(), message);
         }
-        let count = |field: &str| object["status"][field].as_i64().unwrap_or(0);
-        if !is_alone && Resource::DEPLOYMENTS.has(subject) && count("updatedReplicas") < count("replicas") {
+        let status = object.view::<Deployment>().status();
+        if !is_alone && Resource::DEPLOYMENTS.has(subject) && status.updated_replicas() < status.replicas() {
             let message = format!("{message}, but its rollout has not finished");
             return Step::waiting(Cause::PodsNotReady, subject.clone(), message);
         }

@@ -1,5 +1,6 @@
 //! Applies the rules to pods, once for the pods of a workload that are in the same state.
 
+use isopod_api::view::apps::Deployment;
 use std::collections::BTreeMap;
 
 use isopod_api::view::View;
@@ -35,8 +36,8 @@ fn is_left_over(scope: &Scope, pod: &Pod) -> bool {
     };
     is_kept_failure(pod)
         && owner().is_some_and(|owner| {
-            let ready = owner["status"]["readyReplicas"].as_i64().unwrap_or(0);
-            owner["spec"]["replicas"].as_i64().is_some_and(|wanted| ready >= wanted)
+            let ready = owner.view::<Deployment>().status().ready_replicas();
+            owner.view::<Deployment>().spec().replicas().is_some_and(|wanted| ready >= wanted)
         })
 }
 
@@ -168,11 +169,7 @@ fn starting(case: &Case) -> Step {
         };
         return case.waiting(Cause::Starting, format!("{member} {verb}"));
     }
-    let mut gates = pod
-        .spec()
-        .readiness_gates()
-        .iter()
-        .map(|gate| gate.json()["conditionType"].as_str().unwrap_or_default());
+    let mut gates = pod.spec().readiness_gates().iter().map(|gate| gate.condition_type());
     match gates.find(|gate| !is_initializing && condition(pod.json(), gate, "True").is_none()) {
         Some(gate) => case.waiting(Cause::ReadinessGate, format!("the readiness gate {gate} is not True")),
         None => without_cause(case),

@@ -29,7 +29,12 @@ pub(super) fn correcting(
     let Some(right) = right.filter(|right| !is_sibling(wrong, right)) else { return step };
     let Some(workload) = patchable(case) else { return step };
     let mut fields = Vec::new();
-    find(&workload["spec"]["template"]["spec"], "/spec/template/spec", wrong, &mut fields);
+    find(
+        workload.view::<Deployment>().spec().template().spec().json(),
+        "/spec/template/spec",
+        wrong,
+        &mut fields,
+    );
     let operations: Vec<String> = fields
         .into_iter()
         .filter(|(path, parent)| is_field(path, parent))
@@ -78,10 +83,10 @@ fn patchable<'f>(case: &Case<'_, 'f>) -> Option<&'f Value> {
         .find(|one| one.has(&case.owner))?;
     let workload =
         case.scope.facts.get::<Deployment>(&resource, case.namespace(), &case.owner.name).ok()??;
-    let strategy = workload.json().view::<StatefulSet>().spec().update_strategy().json();
+    let strategy = workload.json().view::<StatefulSet>().spec().update_strategy();
     let is_held = workload.spec().paused()
-        || strategy["type"] == "OnDelete"
-        || strategy["rollingUpdate"]["partition"].as_i64() > Some(0);
+        || strategy.type_().text() == "OnDelete"
+        || strategy.rolling_update().partition() > Some(0);
     (!is_held && owner_of(workload.json()).is_none()).then(|| workload.json())
 }
 

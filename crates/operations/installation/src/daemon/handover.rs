@@ -2,6 +2,7 @@
 //!
 //! A release that does not know the [protocol](isopod_connections::handover) binds its ports itself, and would leak inherited
 //! descriptors into containers. Every other binary is therefore asked first, and gets no socket unless it answers.
+#![allow(clippy::disallowed_types, reason = "runs programs for a command, not for a component")]
 #![allow(
     unsafe_code,
     reason = "changes the environment and takes over descriptors while there is one thread"
@@ -49,6 +50,7 @@ fn inherit_from_program() -> io::Result<()> {
     unsafe { isopod_connections::handover::import(manifest) }
 }
 
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 fn inherit_from_systemd() -> io::Result<()> {
     let [pid, names, _] = ["LISTEN_PID", "LISTEN_FDNAMES", "LISTEN_FDS"].map(take_variable);
     let names = names.filter(|_| pid == Some(std::process::id().to_string()));
@@ -58,6 +60,7 @@ fn inherit_from_systemd() -> io::Result<()> {
 }
 
 /// Reads and removes an environment variable. Only for [`inherit`].
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 fn take_variable(name: &str) -> Option<String> {
     let value = std::env::var(name).ok()?;
     // SAFETY: the process has one thread.
@@ -66,6 +69,7 @@ fn take_variable(name: &str) -> Option<String> {
 }
 
 /// Whether the SIGTERM is part of a `systemctl restart`, during which systemd can keep the sockets.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub(crate) async fn is_restarted_by_systemd() -> bool {
     if !isopod_connections::handover::is_enabled() || std::env::var_os("NOTIFY_SOCKET").is_none() {
         return false;
@@ -80,6 +84,7 @@ pub(crate) async fn is_restarted_by_systemd() -> bool {
 
 /// Leaves the sockets with systemd if it restarts the service. For a process that is about to
 /// exit.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub fn leave_to_systemd() {
     if let Some(socket) =
         std::env::var_os("NOTIFY_SOCKET").filter(|_| isopod_connections::handover::is_restarting())

@@ -4,6 +4,7 @@ use isopod_connections::handover::Notifier;
 use tracing::warn;
 
 /// Notifies systemd of readiness (`Type=notify`), if it is waiting.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub fn say_ready() {
     crate::daemon::restart::mark_joined();
     crate::daemon::handover::close_unclaimed_later();
@@ -15,12 +16,14 @@ pub fn say_ready() {
 
 /// Sends keep-alive notifications to systemd while `check` passes, if the unit has `WatchdogSec`. Never returns in that
 /// case.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub async fn feed_watchdog(check: impl Fn() -> anyhow::Result<()>) {
     let (Some(name), Some(timeout)) = (std::env::var_os("NOTIFY_SOCKET"), watchdog_timeout()) else { return };
     feed(&name, timeout / 2, check).await;
 }
 
 /// The unit's `WatchdogSec`.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub(super) fn watchdog_timeout() -> Option<std::time::Duration> {
     let variable = |name| std::env::var(name).ok();
     own_timeout(variable("WATCHDOG_USEC").as_deref(), variable("WATCHDOG_PID").as_deref())

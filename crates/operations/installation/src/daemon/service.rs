@@ -1,4 +1,5 @@
 //! Starts and stops the [installed service](Service) through its service manager.
+#![allow(clippy::disallowed_types, reason = "runs programs for a command, not for a component")]
 
 use crate::daemon::systemd::{self, systemctl};
 use crate::service::{Init, Service};

@@ -1,4 +1,5 @@
 //! Finds and controls the systemd service of a server or agent.
+#![allow(clippy::disallowed_types, reason = "runs programs for a command, not for a component")]
 
 use crate::process::Process;
 use anyhow::{Context, Result, ensure};

@@ -68,6 +68,7 @@ pub fn disarm() {
     };
 }
 
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 async fn find() -> Option<(Watchdog, Duration)> {
     if let Some(path) = std::env::var_os(FILE_VARIABLE) {
         // A binary on trial inherits the variable, and is not the supervisor's child.

@@ -9,8 +9,8 @@ use http::Uri;
 use isopod_api::kind::ApiObject;
 use isopod_api::names::url_segment;
 use isopod_api::view::core::Node;
-use isopod_client::Api;
 use isopod_client::Servers;
+use isopod_client::{Api, Client};
 use isopod_connections::dial;
 use isopod_membership::Joined;
 use rustls::pki_types::ServerName;
@@ -38,7 +38,7 @@ const REJECTED_PAUSE: Duration = Duration::from_secs(1);
 const API_SERVER_NAME: &str = "kubernetes.default.svc";
 
 /// Calls the kubelet of every other node until it has responded or its Node is gone.
-pub(super) async fn call_kubelets(client: kube::Client, own: String) {
+pub(super) async fn call_kubelets(client: Client, own: String) {
     let api = Api::<Node>::all(client.clone());
     let mut backoff = isopod_backoff::Backoff::up_to(RETRY_MAX);
     let mut waiting: Vec<String> = loop {
@@ -72,7 +72,7 @@ pub(super) async fn call_kubelets(client: kube::Client, own: String) {
 }
 
 /// Returns the node if it has to be called again.
-async fn call(client: kube::Client, node: String) -> Option<String> {
+async fn call(client: Client, node: String) -> Option<String> {
     let request = http::Request::get(format!("/api/v1/nodes/{}/proxy/healthz", url_segment(&node)))
         .body(Vec::new())
         .ok()?;

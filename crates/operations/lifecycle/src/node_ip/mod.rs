@@ -124,7 +124,7 @@ pub fn announce_server(
     name: &str,
     node_ip: IpAddr,
     pki: &isopod_pki::Pki,
-    admin_client: impl FnOnce() -> kube::Client,
+    admin_client: impl FnOnce() -> isopod_client::Client,
     shutdown: &CancellationToken,
 ) {
     let is_issued = |stem: &str| pki.changed.iter().any(|changed| changed == stem);

@@ -63,6 +63,7 @@ impl Selection {
     }
 
     /// The selection of the process that restarted into this one; empty on any other start.
+    #[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
     pub(crate) fn inherited() -> Self {
         let text = std::env::var(VARIABLE).unwrap_or_default();
         let mut words = text.split_whitespace();

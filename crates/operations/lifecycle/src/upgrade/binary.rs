@@ -1,4 +1,5 @@
 //! Binaries by digest and architecture, and the copies of them that a node keeps in its data directory.
+#![allow(clippy::disallowed_types, reason = "runs programs for a command, not for a component")]
 
 use anyhow::{Context, Result, bail, ensure};
 use isopod_files::atomic::{Durability, Options};

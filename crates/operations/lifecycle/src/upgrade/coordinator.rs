@@ -11,7 +11,7 @@ use isopod_api::keys;
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::core::{ConfigMap, Node};
 use isopod_cli::wait::{POLL_INTERVAL, in_time, poll};
-use isopod_client::{Api, Clock, SystemClock};
+use isopod_client::{Api, Client, Clock, SystemClock};
 use isopod_installation::admin::real_nodes;
 use isopod_rules::node::is_ready;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams};
@@ -33,7 +33,7 @@ pub(super) struct Coordinator {
     pub(super) limits: Limits,
     /// All nodes that are not skipped, including servers without a Node.
     pub(super) nodes: BTreeMap<String, Rank>,
-    pub(super) client: kube::Client,
+    pub(super) client: Client,
 }
 
 /// Reads the reports until all nodes of the order have responded to it, or `limit` has passed.

@@ -2,6 +2,7 @@
 //!
 //! A systemd service is restarted by systemd. Any other process is started again in the background, with the command
 //! line, environment, working directory and output that it had.
+#![allow(clippy::disallowed_types, reason = "runs programs for a command, not for a component")]
 
 use crate::upgrade::binary::Binaries;
 use crate::upgrade::health::LocalNode;

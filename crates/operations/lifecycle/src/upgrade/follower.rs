@@ -13,7 +13,7 @@ use isopod_api::view::core::{ConfigMap, Node};
 use isopod_api::view::discovery::EndpointSlice;
 use isopod_backoff::Backoff;
 use isopod_cli::output::format_error;
-use isopod_client::{Api, Clock, SystemClock, Watch};
+use isopod_client::{Api, Client, Clock, SystemClock, Watch};
 use isopod_installation::daemon::restart;
 use isopod_installation::foreign_entries;
 use kube::api::{Patch, PatchParams};
@@ -72,7 +72,7 @@ fn start_trial() {
 
 impl Upgrades {
     /// Takes orders until `shutdown`. `client` is an agent's own, or a server's with the administrator's rights.
-    pub fn follow(self, client: kube::Client, shutdown: &CancellationToken) {
+    pub fn follow(self, client: Client, shutdown: &CancellationToken) {
         if trial::is_on_trial() {
             return;
         }
@@ -84,7 +84,7 @@ impl Upgrades {
         isopod_files::blocking::spawn(shutdown.clone().run_until_cancelled_owned(self.watch(client)));
     }
 
-    async fn watch(mut self, client: kube::Client) {
+    async fn watch(mut self, client: Client) {
         let mut map = Watch::<ConfigMap>::object(client.clone(), Some(order::NAMESPACE), order::CONFIG_MAP);
         let mut backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
         let (mut latest, mut due, mut warn_after) = (None, None, None);
@@ -141,7 +141,7 @@ async fn running() -> Result<Binary> {
 async fn respond(
     data_dir: &Path,
     allowed: bool,
-    client: &kube::Client,
+    client: &Client,
     announcement: &Announcement,
 ) -> Result<Step> {
     let node = LocalNode::open(data_dir)?;
@@ -181,7 +181,7 @@ async fn respond(
 }
 
 /// One part of a file that a server offers.
-async fn fetch(source: &kube::Client, name: &str, part: u64) -> Result<Vec<u8>> {
+async fn fetch(source: &Client, name: &str, part: u64) -> Result<Vec<u8>> {
     let request =
         http::Request::get(format!("/isopod/upgrade/{name}/{part}")).body(kube::client::Body::empty())?;
     let response = source.send(request).await?;
@@ -190,7 +190,7 @@ async fn fetch(source: &kube::Client, name: &str, part: u64) -> Result<Vec<u8>> 
 }
 
 /// Asks all API servers for the order, and returns a client of the one that has it.
-async fn find_order(node: &LocalNode, client: &kube::Client, id: &OrderId) -> Result<(kube::Client, Order)> {
+async fn find_order(node: &LocalNode, client: &Client, id: &OrderId) -> Result<(Client, Order)> {
     let ca = node.serving_ca()?;
     // A server may not listen on its endpoint's address, as with --bind-address=127.0.0.1.
     if node.is_server()
@@ -217,7 +217,7 @@ async fn find_order(node: &LocalNode, client: &kube::Client, id: &OrderId) -> Re
     bail!("no server has the order")
 }
 
-async fn download(source: &kube::Client, binary: &Binary, path: &Path) -> Result<()> {
+async fn download(source: &Client, binary: &Binary, path: &Path) -> Result<()> {
     ensure!(binary.bytes <= BYTES_MAX, "it is larger than 1 GiB");
     let mut options = tokio::fs::OpenOptions::new();
     let mut file = options.write(true).create(true).truncate(true).mode(0o700).open(path).await?;
@@ -242,12 +242,7 @@ async fn download(source: &kube::Client, binary: &Binary, path: &Path) -> Result
 }
 
 /// Does everything that can fail before the node is interrupted.
-async fn stage(
-    data_dir: &Path,
-    source: &kube::Client,
-    binaries: &[Binary],
-    running: &Digest,
-) -> Result<Step> {
+async fn stage(data_dir: &Path, source: &Client, binaries: &[Binary], running: &Digest) -> Result<Step> {
     let store = Binaries::open(data_dir)?;
     let binary = store.select(binaries)?;
     binary::check_replaceable(&binary::install_path(Path::new(OWN))?)?;
@@ -287,7 +282,7 @@ async fn request(
     Ok(Step::Trial)
 }
 
-async fn publish(node: &LocalNode, client: kube::Client, report: &Report) -> Result<()> {
+async fn publish(node: &LocalNode, client: Client, report: &Report) -> Result<()> {
     let (text, params) = (serde_json::to_string(report)?, PatchParams::default());
     let mut entry = json!({});
     if node.is_server() {

@@ -7,8 +7,8 @@ use isopod_api::kind::ApiObject;
 use isopod_api::release::Release;
 use isopod_api::view::core::{Node, Pod};
 use isopod_cli::wait::{CHECK_TIME_MAX, POLL_INTERVAL, in_time, poll};
-use isopod_client::Api;
 use isopod_client::Servers;
+use isopod_client::{Api, Client};
 use isopod_installation::admin;
 use isopod_installation::process::Process;
 use isopod_installation::role::Role;
@@ -98,13 +98,13 @@ impl LocalNode {
     }
 
     /// A client for another server's API, as this server's administrator.
-    pub(super) fn admin_client_of(&self, address: SocketAddr) -> Result<kube::Client> {
+    pub(super) fn admin_client_of(&self, address: SocketAddr) -> Result<Client> {
         let read = |name: &str| read_text(&self.data_dir.join(name));
         self.client_with(&format!("https://{address}"), &read("pki/admin.crt")?, &read("pki/admin.key")?)
     }
 
     /// A client with the node's identity for the API server at `url`.
-    pub(super) fn client_of(&self, url: &str) -> Result<kube::Client> {
+    pub(super) fn client_of(&self, url: &str) -> Result<Client> {
         let read = |name: &str| read_text(&self.data_dir.join(name));
         let (certificate, key) = match &self.joined {
             Some(_) => {
@@ -116,7 +116,7 @@ impl LocalNode {
         self.client_with(url, &certificate, &key)
     }
 
-    fn client_with(&self, url: &str, certificate: &str, key: &str) -> Result<kube::Client> {
+    fn client_with(&self, url: &str, certificate: &str, key: &str) -> Result<Client> {
         let ca = self.serving_ca()?;
         let mut config = kube::Config::new(url.parse().with_context(|| format!("{url:?} is not a URL"))?);
         config.root_cert = Some(isopod_pki::tls::certificates(&ca)?.iter().map(|der| der.to_vec()).collect());
@@ -128,14 +128,14 @@ impl LocalNode {
     }
 
     /// A server's own API as the administrator, or for an agent that of a random server.
-    pub(super) async fn client(&self) -> Result<kube::Client> {
+    pub(super) async fn client(&self) -> Result<Client> {
         match &self.joined {
             Some(joined) => self.client_of(&joined.config()?.cluster_url.to_string()),
             None => Ok(isopod_client::from_kubeconfig(&admin::kubeconfig(&self.data_dir)).await?),
         }
     }
 
-    async fn pods(&self, client: kube::Client) -> Result<Vec<Pod>> {
+    async fn pods(&self, client: Client) -> Result<Vec<Pod>> {
         let own = ListParams::default().fields(&format!("spec.nodeName={}", self.name));
         Ok(Api::<Pod>::all(client).list(&own).await.context("failed to list pods")?.items)
     }
@@ -147,12 +147,7 @@ impl LocalNode {
     }
 
     /// One check. `client` keeps a connection that has worked.
-    async fn check(
-        &self,
-        client: &mut Option<kube::Client>,
-        since: Timestamp,
-        pods: &[String],
-    ) -> Result<()> {
+    async fn check(&self, client: &mut Option<Client>, since: Timestamp, pods: &[String]) -> Result<()> {
         ensure!(Process::of(&self.data_dir).is_some(), "the process has not started");
         let api = match client.take() {
             Some(api) => api,

@@ -15,7 +15,7 @@ use isopod_api::release::Release;
 use isopod_api::release::cluster::{ClusterVersion, PATH, Report};
 use isopod_api::view::discovery::EndpointSlice;
 use isopod_cli::wait::poll;
-use isopod_client::Api;
+use isopod_client::{Api, Client};
 use isopod_installation::admin::{real_nodes, text_of};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ const API_SERVICE: &str = "kubernetes";
 
 /// A server, by what it has reported.
 struct Server {
-    client: kube::Client,
+    client: Client,
     report: Report,
 }
 
@@ -47,7 +47,7 @@ pub(super) async fn check_binary(node: &LocalNode, version: &str, limits: Limits
 }
 
 /// Asks a server for its report, and with a release, to take it.
-async fn ask(client: &kube::Client, release: Option<Release>) -> Result<Report> {
+async fn ask(client: &Client, release: Option<Release>) -> Result<Report> {
     let request = match release {
         Some(release) => http::Request::put(PATH).body(serde_json::to_vec(&release)?)?,
         None => http::Request::get(PATH).body(Vec::new())?,

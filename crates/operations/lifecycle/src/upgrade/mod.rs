@@ -40,7 +40,9 @@ use isopod_api::release::Release;
 use isopod_installation::directories::Directories;
 use isopod_installation::process::Process;
 use isopod_installation::{data_dir, role};
-use isopod_store_snapshot::{Name, Protection, Pruner, SnapshotLocation, ask, default_directory, finish};
+use isopod_store_snapshot::{
+    Name, Protection, Pruner, SnapshotLocation, control_client, default_directory, finish,
+};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -184,7 +186,8 @@ async fn save_snapshot(data_dir: &Path, label: &str) -> Result<Option<Name>> {
         return Ok(None);
     }
     let place = SnapshotLocation::Directory(default_directory(data_dir));
-    let taken = finish(ask::begin(data_dir, &Protection::Plain).await?, label, &place, data_dir).await?;
+    let taken =
+        finish(control_client::begin(data_dir, &Protection::Plain).await?, label, &place, data_dir).await?;
     Pruner::new(data_dir).prune(&place, KEEP, |name| name.label == label).await?;
     Ok(Some(taken.name))
 }

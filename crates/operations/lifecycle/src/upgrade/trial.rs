@@ -31,6 +31,7 @@ const ON_TRIAL: &str = "ISOPOD_UPGRADE_TRIAL";
 /// How long the child may take to stop its components; less than systemd's units allow.
 const STOP_TIME_MAX: Duration = Duration::from_secs(18);
 
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub(super) fn is_on_trial() -> bool {
     std::env::var_os(ON_TRIAL).is_some()
 }

@@ -24,7 +24,7 @@ pub(super) async fn check(data_dir: &Path, patience: Duration) -> Findings {
         return Findings { check: Check::Workloads, ..Findings::default() };
     };
     let limits = Limits { resolves_names: false, ..Limits::within(patience) };
-    let reader = Reader::bounded(client, OBJECTS_MAX, LIST_BYTES_MAX);
+    let reader = Reader::bounded(client.into(), OBJECTS_MAX, LIST_BYTES_MAX);
     findings(&diagnose(&reader, &Inquiry::Namespace(None), Timestamp::now(), limits).await)
 }
 

@@ -1,4 +1,5 @@
 //! Collects what the support bundle says about this machine: its network, rules, logs and isopod's settings.
+#![allow(clippy::disallowed_types, reason = "runs programs for a command, not for a component")]
 
 use anyhow::{Context, Result, anyhow, bail};
 use isopod_cli::flag_file;

@@ -58,7 +58,7 @@ pub(super) async fn list(data_dir: &Path) -> Vec<(String, Result<Value>)> {
 
 /// Each query is a group's path, a resource and more parameters.
 async fn fetch_all(
-    client: &kube::Client,
+    client: &isopod_client::Client,
     queries: Vec<(&str, &str, String)>,
 ) -> Vec<(String, Result<Value>)> {
     let mut requests = JoinSet::new();
@@ -71,7 +71,7 @@ async fn fetch_all(
     requests.join_all().await
 }
 
-async fn fetch(client: &kube::Client, path: &str) -> Result<Value> {
+async fn fetch(client: &isopod_client::Client, path: &str) -> Result<Value> {
     let request = http::Request::get(path).body(Vec::new())?;
     let text =
         tokio::time::timeout(LIST_TIME_MAX, client.request_text(request)).await.context("timed out")??;

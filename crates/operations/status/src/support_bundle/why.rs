@@ -20,7 +20,7 @@ pub(super) async fn collect(data_dir: &Path) -> Option<Result<String>> {
     let diagnosis = async {
         let client =
             tokio::time::timeout(TIME_MAX, admin::admin_client(data_dir)).await.context("timed out")??;
-        let reader = Reader::new(client);
+        let reader = Reader::new(client.into());
         let checked = tokio::time::timeout(TIME_MAX, reader.check_connection()).await;
         ensure!(matches!(checked, Ok(Ok(()))), "the API server does not answer");
         let limits = Limits { time_max: TIME_MAX, reads_logs: false, resolves_names: false };

@@ -9,8 +9,8 @@ use isopod_api::Value;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{ContainerStatus, Event, Node, Pod};
 use isopod_api::view::metrics::{NodeMetrics, PodMetrics};
-use isopod_api::view::{Amount, Dict, Time, View, meta};
-use isopod_client::{Clock, Informer, Informers, SystemClock};
+use isopod_api::view::{QuantityString, StringMap, Time, View, meta};
+use isopod_client::{Client, Clock, Informer, Informers, SystemClock};
 use isopod_diagnosis::{Inquiry, Limits, Reader, diagnose};
 use isopod_installation::access::Access;
 use isopod_rules::node::is_ready;
@@ -42,13 +42,13 @@ pub(super) struct Sources {
     _stop: tokio_util::sync::DropGuard,
 }
 
-async fn get(client: &kube::Client, path: &str) -> Result<Value, kube::Error> {
+async fn get(client: &Client, path: &str) -> Result<Value, kube::Error> {
     let request = http::Request::get(path).body(Vec::new()).map_err(kube::Error::HttpError)?;
     client.request(request).await
 }
 
 /// Lists one object to check the user's permission. Any error other than 403 is fatal.
-async fn refusal(client: &kube::Client, resource: &str) -> Result<Option<Forbidden>> {
+async fn refusal(client: &Client, resource: &str) -> Result<Option<Forbidden>> {
     match get(client, &format!("/api/v1/{resource}?limit=1")).await {
         Ok(_) => Ok(None),
         Err(kube::Error::Api(status)) if status.code == 403 => {
@@ -58,7 +58,7 @@ async fn refusal(client: &kube::Client, resource: &str) -> Result<Option<Forbidd
     }
 }
 
-fn number(usage: &Dict<Amount>, name: &str) -> f64 {
+fn number(usage: &StringMap<QuantityString>, name: &str) -> f64 {
     usage.entry(name).get().map_or(0.0, |quantity| quantity.as_f64())
 }
 
@@ -79,7 +79,7 @@ fn key(namespace: &str, name: &str) -> String {
 }
 
 /// Samples until the receiver is dropped. Usage that the user may not read is omitted.
-async fn sample(client: kube::Client, uses: watch::Sender<Option<UsageByName>>) {
+async fn sample(client: Client, uses: watch::Sender<Option<UsageByName>>) {
     while !uses.is_closed() {
         let mut all = UsageByName::new();
         for resource in ["nodes", "pods"] {
@@ -92,9 +92,9 @@ async fn sample(client: kube::Client, uses: watch::Sender<Option<UsageByName>>) 
 }
 
 /// Diagnoses the workloads until the receiver is dropped.
-async fn find_causes(client: kube::Client, causes: watch::Sender<Option<CauseByName>>) {
+async fn find_causes(client: Client, causes: watch::Sender<Option<CauseByName>>) {
     while !causes.is_closed() {
-        let (reader, question) = (Reader::new(client.clone()), Inquiry::Workloads(None));
+        let (reader, question) = (Reader::new(client.clone().into()), Inquiry::Workloads(None));
         let diagnosis = diagnose(&reader, &question, SystemClock.now(), Limits::within(SAMPLE_EVERY)).await;
         let mut all = CauseByName::new();
         for step in diagnosis.problems() {

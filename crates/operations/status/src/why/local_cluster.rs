@@ -5,6 +5,7 @@ use std::env;
 use kube::config::Kubeconfig;
 
 /// The name of the local cluster with this API server, from the kubeconfigs that kubectl reads.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub(super) fn at(server: &str) -> Option<String> {
     if !server.starts_with("https://127.0.0.1:") {
         return None;

@@ -135,7 +135,7 @@ async fn question(args: &WhyArgs, reader: &Reader, namespace: String) -> Result<
 /// A reader for a server that answers, and the namespace of the flag or else of the context.
 async fn connect(flags: &AccessFlags, namespace: Option<&str>) -> Result<(Reader, String)> {
     let access = flags.open().await?;
-    let reader = Reader::new(access.client);
+    let reader = Reader::new(access.client.into());
     let checked = tokio::time::timeout(CONNECT_TIME_MAX, reader.check_connection()).await;
     let checked = checked.unwrap_or_else(|_| Err(Error::Unreachable("no answer in time".to_owned())));
     checked.map_err(|error| connection_failure(&access.server, &error))?;

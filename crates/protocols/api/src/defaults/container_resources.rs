@@ -5,7 +5,7 @@ use crate::quantity::Quantity;
 use crate::release::Gate;
 use crate::resource_list::{ResourceList, peak};
 use crate::view::core::{Container, Pod, PodSpec, ResourceRequirements};
-use crate::view::{Amount, Dict, Field, View};
+use crate::view::{Field, QuantityString, StringMap, View};
 use crate::{Text, Value};
 use std::collections::BTreeMap;
 
@@ -103,7 +103,7 @@ const HUGE_PAGES: &str = "hugepages-";
 /// The effective `requests` or `limits` of a pod's containers.
 fn aggregate<'a>(
     spec: &'a PodSpec,
-    which: Field<ResourceRequirements, Dict<Amount>>,
+    which: Field<ResourceRequirements, StringMap<QuantityString>>,
 ) -> BTreeMap<Text, Quantity> {
     let amounts =
         |container: &'a Container| ResourceList::parse(container.resources().field(which).json().as_object());

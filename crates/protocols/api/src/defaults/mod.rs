@@ -38,7 +38,7 @@ use crate::facts;
 use crate::release::Selection;
 use crate::schema::{FieldDef, Schema, Ty, TypeId, Types, flag};
 use crate::view::meta::ObjectMeta;
-use crate::view::{Amount, Assign, Dict, Field, Int, Str, View};
+use crate::view::{Assign, Field, Int, QuantityString, Str, StringMap, View};
 use std::sync::OnceLock;
 
 pub(crate) use apps::name_claims;
@@ -207,14 +207,14 @@ fn default_number<S: View>(view: &mut S, field: Field<S, Int>, number: i64) {
 }
 
 /// Sets the amount of a resource unless it has one.
-fn default_amount(amounts: &mut Dict<Amount>, name: &str, amount: impl Assign<Amount>) {
+fn default_amount(amounts: &mut StringMap<QuantityString>, name: &str, amount: impl Assign<QuantityString>) {
     if amounts.get(name).is_none() {
         amounts.insert(name, amount);
     }
 }
 
 /// Gives a workload without labels those of its pod template.
-fn default_labels(metadata: &mut ObjectMeta, labels: Dict<Str>) {
+fn default_labels(metadata: &mut ObjectMeta, labels: StringMap<Str>) {
     if labels.is_set() && metadata.labels().is_empty() {
         metadata.set(ObjectMeta::LABELS, labels);
     }

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::{Amount, Base64, Bool, Dict, Enumeration, Int, IntOrString, List, OneOf, Str, Time, View};
+use super::{
+    Base64, Bool, Enumeration, Int, IntOrString, List, OneOf, QuantityString, Str, StringMap, Time, View,
+};
 use crate::codec::scalar;
 use crate::quantity::Quantity;
 use crate::{Text, Value};
@@ -53,9 +55,9 @@ impl<T, V: Assign<T>, const N: usize> Assign<List<T>> for [V; N] {
     }
 }
 
-impl<T, K: AsRef<str>, V: Assign<T>> Assign<Dict<T>> for BTreeMap<K, V> {
+impl<T, K: AsRef<str>, V: Assign<T>> Assign<StringMap<T>> for BTreeMap<K, V> {
     fn into_value(self) -> Value {
-        Dict::from_iter(self).0
+        StringMap::from_iter(self).0
     }
 }
 
@@ -65,9 +67,9 @@ impl<E: Enumeration> Assign<OneOf<E>> for E {
     }
 }
 
-impl<T, K: AsRef<str>, V: Assign<T> + Clone> Assign<Dict<T>> for &BTreeMap<K, V> {
+impl<T, K: AsRef<str>, V: Assign<T> + Clone> Assign<StringMap<T>> for &BTreeMap<K, V> {
     fn into_value(self) -> Value {
-        Dict::from_iter(self.iter().map(|(key, value)| (key, value.clone()))).0
+        StringMap::from_iter(self.iter().map(|(key, value)| (key, value.clone()))).0
     }
 }
 
@@ -96,7 +98,7 @@ conversions! {
     Base64: &[u8] => |bytes| scalar::to_base64(bytes).into();
     Time: Timestamp => |time: Timestamp| scalar::format_time(time.as_second());
     Time: &str, String => Value::from;
-    Amount: Quantity => |amount: Quantity| amount.to_string().into();
-    Amount: &str, String => Value::from;
+    QuantityString: Quantity => |amount: Quantity| amount.to_string().into();
+    QuantityString: &str, String => Value::from;
     IntOrString: i32, i64, &str, String => Value::from;
 }

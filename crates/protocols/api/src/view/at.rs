@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::marker::PhantomData;
 use std::ops::Deref;
 
-use super::{Cursor, Dict, Field, List, Str, View};
+use super::{Cast, Cursor, Field, List, Str, StringMap, View};
 use crate::field::{Error, ErrorList};
 
 /// A cursor at a value of the type `T`. It dereferences to the [`Cursor`], which has the checks.
@@ -30,14 +30,10 @@ pub fn check_update<T: View>(
 }
 
 impl<'v> Cursor<'v> {
+    /// Gives a type to a position that has none, as [`crate::Value::view`] does for a value.
     #[inline]
-    pub(super) fn typed<T>(self) -> At<'v, T> {
+    pub fn typed<T>(self) -> At<'v, T> {
         At(self, PhantomData)
-    }
-
-    /// The same position as a type that has the same fields, such as an ephemeral container as a container.
-    pub fn cast<T: View>(&self) -> At<'v, T> {
-        self.clone().typed()
     }
 
     /// The same path with another value, for rules that validate a derived value, and for errors that upstream reports
@@ -54,6 +50,14 @@ impl<'v, T: View> At<'v, T> {
     /// The value, empty if absent.
     pub fn view(&self) -> &'v T {
         self.0.json().view()
+    }
+
+    /// The same position as a type that has the same fields, such as an ephemeral container as a container.
+    pub fn cast<U>(&self) -> At<'v, U>
+    where
+        T: Cast<U>,
+    {
+        self.0.clone().typed()
     }
 
     /// The cursor at a field.
@@ -82,7 +86,7 @@ impl<'v, T> At<'v, List<T>> {
     }
 }
 
-impl<'v, T> At<'v, Dict<T>> {
+impl<'v, T> At<'v, StringMap<T>> {
     /// The value of a key.
     pub fn entry(&self, key: &'v str) -> At<'v, T> {
         self.0.entry(key).typed()

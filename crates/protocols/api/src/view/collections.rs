@@ -12,7 +12,7 @@ view!(
 );
 view!(
     /// A map with string keys, empty if absent.
-    Dict<T>
+    StringMap<T>
 );
 
 /// An iterator over a [`List`].
@@ -78,9 +78,9 @@ impl<T> Default for List<T> {
     }
 }
 
-impl<T> Default for Dict<T> {
+impl<T> Default for StringMap<T> {
     fn default() -> Self {
-        Dict(Value::Object(Map::new()), PhantomData)
+        StringMap(Value::Object(Map::new()), PhantomData)
     }
 }
 
@@ -111,7 +111,7 @@ impl<T, V: Assign<T>> FromIterator<V> for List<T> {
     }
 }
 
-impl<T: View> Dict<T> {
+impl<T: View> StringMap<T> {
     /// The value of a key.
     pub fn get(&self, key: &str) -> Option<T::Read<'_>> {
         self.0.get(key).filter(|value| !value.is_null()).map(T::read)
@@ -165,19 +165,19 @@ impl<T: View> Dict<T> {
     }
 }
 
-impl Dict<Str> {
+impl StringMap<Str> {
     /// Copies the keys and values.
     pub fn to_map(&self) -> BTreeMap<String, String> {
         self.iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
     }
 }
 
-impl<T, K: AsRef<str>, V: Assign<T>> FromIterator<(K, V)> for Dict<T> {
+impl<T, K: AsRef<str>, V: Assign<T>> FromIterator<(K, V)> for StringMap<T> {
     fn from_iter<I: IntoIterator<Item = (K, V)>>(entries: I) -> Self {
         let mut map = Map::new();
         for (key, value) in entries {
             map.insert(key.as_ref(), value.into_value());
         }
-        Dict(Value::Object(map), PhantomData)
+        StringMap(Value::Object(map), PhantomData)
     }
 }

@@ -137,70 +137,11 @@ macro_rules! enumeration {
     };
 }
 
-/// Makes the view of a type with metadata an object that clients can read. `$complete` adds its type, if that is known.
-macro_rules! object {
-    ($name:ty, $complete:expr) => {
-        impl crate::kind::ApiObject for $name {
-            const IS_VIEW: bool = true;
-
-            #[inline]
-            fn name(&self) -> &str {
-                self.0.metadata().name()
-            }
-
-            #[inline]
-            fn namespace(&self) -> &str {
-                self.0.metadata().namespace()
-            }
-
-            #[inline]
-            fn uid(&self) -> &str {
-                self.0.metadata().uid()
-            }
-
-            #[inline]
-            fn resource_version(&self) -> &str {
-                self.0.metadata().resource_version()
-            }
-
-            #[inline]
-            fn controller_uid(&self) -> Option<&str> {
-                self.0.metadata().controller().map(|owner| owner.uid())
-            }
-
-            #[inline]
-            fn from_shared(value: &crate::Value) -> Option<Self> {
-                Some(Self(value.clone()))
-            }
-
-            #[inline]
-            fn as_shared(&self) -> Option<&crate::Value> {
-                Some(&self.0)
-            }
-
-            #[inline]
-            fn complete_type(&mut self) {
-                $complete(&mut self.0)
-            }
-        }
-    };
-}
-
 /// Makes a view that of a built-in kind.
 macro_rules! kind {
     ($name:ident, $group:literal, $version:literal, $api_version:literal, $plural:literal, $is_namespaced:literal) => {
-        object!($name, |value| crate::view::complete_type(value, $api_version, stringify!($name)));
-
-        impl crate::kind::Kind for $name {
-            #[inline]
-            fn resource() -> crate::kind::KindResource {
-                crate::kind::KindResource {
-                    group: $group.into(),
-                    api_version: $api_version.into(),
-                    kind: stringify!($name).into(),
-                    plural: $plural.into(),
-                }
-            }
+        impl crate::kind::ApiObject for $name {
+            const API_VERSION_AND_KIND: Option<(&str, &str)> = Some(($api_version, stringify!($name)));
         }
 
         impl crate::kind::BuiltInKind for $name {

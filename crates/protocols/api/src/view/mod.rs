@@ -1,4 +1,4 @@
-//! Typed views of API objects, generated from `facts/types.txt`.
+//! Typed views of API objects, generated from the tables in `facts`.
 //!
 //! A view is a [`Value`] under another type: `&Pod` borrows one and `Pod` owns one, and converting costs nothing. The
 //! compiler checks every field name, and the object keeps the fields that the code does not know. Each API group is a
@@ -13,6 +13,8 @@
 //! - `containers_mut()` for a list of structs, which is empty if the field is absent, and `affinity_mut()` for a struct
 //!   or a map, which creates the field;
 //! - a method `node_name()` of [`At`], the cursor with which validation reports errors at a field's path.
+//!
+//! To find a field, search these pages for its name in JSON.
 
 #[macro_use]
 mod define;
@@ -32,22 +34,41 @@ use bytemuck::TransparentWrapper;
 pub use assign::Assign;
 pub use at::{At, check, check_update};
 pub use checks::{IMMUTABLE, NOT_NEGATIVE};
-pub use collections::{Dict, Items, List};
+pub use collections::{Items, List, StringMap};
 pub use cursor::Cursor;
-pub use scalars::{Amount, Any, Base64, Bool, Enumeration, Int, IntOrString, OneOf, Str, Time};
+pub use scalars::{Any, Base64, Bool, Enumeration, Int, IntOrString, OneOf, QuantityString, Str, Time};
 
+use crate::kind::ApiObject;
 use crate::{Map, Value};
 
 include!(concat!(env!("OUT_DIR"), "/views.rs"));
 
 // It stands for an object of any kind, also of a custom resource.
-object!(meta::PartialObjectMetadata, |_| {});
+impl ApiObject for meta::PartialObjectMetadata {}
 
 view!(
-    /// An object of a custom resource. No table describes its content, so that is read from [`View::json`].
-    CustomObject
+    /// A whole object of any kind, also of a custom resource. Its content is read from [`View::json`].
+    AnyObject
 );
-object!(CustomObject, |_| {});
+impl ApiObject for AnyObject {}
+
+impl AnyObject {
+    /// `apiVersion`, empty if absent.
+    pub fn api_version(&self) -> &str {
+        self.0.view::<meta::PartialObjectMetadata>().api_version()
+    }
+
+    /// `kind`, empty if absent.
+    pub fn kind(&self) -> &str {
+        self.0.view::<meta::PartialObjectMetadata>().kind()
+    }
+}
+
+/// A view that may be [cast](View::cast) to `T`. `facts/casts.txt` has the pairs, with the fields in which they differ.
+#[diagnostic::on_unimplemented(note = "add the pair to `facts/casts.txt` of isopod-api")]
+pub trait Cast<T> {}
+
+impl<S: Cast<T>, T> Cast<List<T>> for List<S> {}
 
 /// A field of the struct `S` whose value is a `T`.
 pub struct Field<S, T> {
@@ -136,12 +157,18 @@ pub trait View: TransparentWrapper<Value> + Sized + 'static {
     }
 
     /// The same value as another type that has the same fields, such as an ephemeral container as a container.
-    fn cast<T: View>(&self) -> &T {
+    fn cast<T: View>(&self) -> &T
+    where
+        Self: Cast<T>,
+    {
         T::of(self.json())
     }
 
     /// Like [`View::cast`], but mutable.
-    fn cast_mut<T: View>(&mut self) -> &mut T {
+    fn cast_mut<T: View>(&mut self) -> &mut T
+    where
+        Self: Cast<T>,
+    {
         T::of_mut(self.json_mut())
     }
 
@@ -153,6 +180,11 @@ pub trait View: TransparentWrapper<Value> + Sized + 'static {
     /// The view, if its value is present.
     fn if_set(&self) -> Option<&Self> {
         self.is_set().then_some(self)
+    }
+
+    /// The names of the fields that are present, also of those that the type lacks.
+    fn field_names(&self) -> impl Iterator<Item = &str> {
+        self.json().view::<StringMap<Any>>().keys()
     }
 
     /// The view of a field.
@@ -283,13 +315,6 @@ fn omit_empty(value: Value) -> Value {
         Value::Object(fields) => fields.is_empty(),
     };
     if is_empty { Value::Null } else { value }
-}
-
-fn complete_type(object: &mut Value, api_version: &str, kind: &str) {
-    if member(object, "kind").is_null() {
-        assign(object, "apiVersion", api_version.into());
-        assign(object, "kind", kind.into());
-    }
 }
 
 fn assign(parent: &mut Value, name: &str, value: Value) {

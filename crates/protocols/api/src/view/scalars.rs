@@ -55,7 +55,7 @@ view!(
 );
 view!(
     /// A quantity, such as `100m` or `2Gi`.
-    Amount
+    QuantityString
 );
 view!(
     /// An integer or a string, such as a port or a percentage.
@@ -97,7 +97,7 @@ macro_rules! texts {
     )*};
 }
 
-texts!(Str, Base64, Time, Amount, OneOf<E>);
+texts!(Str, Base64, Time, QuantityString, OneOf<E>);
 
 impl Base64 {
     /// The bytes, none if absent.
@@ -118,7 +118,7 @@ impl Time {
     }
 }
 
-impl Amount {
+impl QuantityString {
     /// The quantity, if it is present and valid.
     pub fn get(&self) -> Option<Quantity> {
         self.0.as_str()?.parse().ok()

@@ -1,8 +1,6 @@
 //! Tests of the generated views.
 
-use super::core::{
-    Container, EphemeralContainer, Pod, PodPhase, PodSpec, PodStatus, Protocol, Toleration, Volume,
-};
+use super::core::{Container, Pod, PodPhase, PodSpec, PodStatus, Protocol, Toleration, Volume};
 use super::meta::ObjectMeta;
 use super::*;
 use crate::json;
@@ -81,7 +79,7 @@ fn changing_a_clone_leaves_the_original_and_shares_the_rest() {
     let mut changed = original.clone();
     changed.spec_mut().containers_mut()[0].set(Container::NAME, "d");
     assert_eq!(original.spec().containers().first().unwrap().name(), "c");
-    assert_eq!(changed.spec().containers().first().unwrap().cast::<EphemeralContainer>().name(), "d");
+    assert_eq!(changed.spec().containers().first().unwrap().name(), "d");
     let fields = |pod: &Pod| pod.metadata().json().as_object().unwrap().clone();
     assert!(fields(&original).is_clone_of(&fields(&changed)));
 }
@@ -131,20 +129,86 @@ fn a_null_field_equals_an_absent_one_and_an_empty_list_does_not() {
 
 #[test]
 fn a_built_in_kind_knows_its_resource() {
-    use crate::kind::{ApiObject, BuiltInKind, Kind};
+    use crate::kind::{ApiObject, BuiltInKind};
     let pod = Pod::named("a", "b");
     assert_eq!(
         pod.json(),
         &json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "a", "name": "b"}})
     );
     assert_eq!((pod.namespace(), pod.name(), pod.controller_uid()), ("a", "b", None));
-    let autoscalers = autoscaling::HorizontalPodAutoscaler::resource();
+    use autoscaling::HorizontalPodAutoscaler as Autoscaler;
     assert_eq!(
-        (&*autoscalers.api_version, &*autoscalers.plural),
+        (Autoscaler::GROUP_VERSION, Autoscaler::PLURAL),
         ("autoscaling/v2", "horizontalpodautoscalers")
     );
     assert_eq!(
         (events::Event::GROUP_VERSION, scheduling::PodGroup::VERSION),
         ("events.k8s.io/v1", "v1alpha2")
     );
+}
+
+mod compat {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use crate::Value;
+
+    /// The fields and their types, by type.
+    type Table<'t> = BTreeMap<&'t str, Vec<(&'t str, &'t str)>>;
+
+    /// Compares a type of the table with a schema, and collects the fields that the schema has.
+    fn compare(table: &Table<'_>, type_: &str, schema: &Value, seen: &mut BTreeSet<String>) {
+        let type_ = type_.trim_start_matches('*');
+        let expected = match type_ {
+            "string" => "string",
+            "int32" => "integer",
+            "bool" => "boolean",
+            _ if type_.starts_with("[]") => "array",
+            _ => "object",
+        };
+        assert_eq!(schema["type"], expected, "{type_}");
+        if let Some(item) = type_.strip_prefix("[]") {
+            return compare(table, item, &schema["items"], seen);
+        }
+        for (name, inner) in table.get(type_).into_iter().flatten() {
+            let own = if name.starts_with('@') { Some(schema) } else { schema["properties"].get(name) };
+            let Some(own) = own else { continue };
+            seen.insert(format!("{type_}.{name}"));
+            let is_grpc = *name == "matches" && own["items"]["properties"]["method"]["type"] == "object";
+            compare(table, if is_grpc { "[]GRPCRouteMatch" } else { inner }, own, seen);
+        }
+    }
+
+    #[test]
+    fn gateway_views_have_the_fields_of_the_published_crds() {
+        let (mut table, mut current) = (Table::new(), "");
+        for line in include_str!("../../facts/gateway-types.txt").lines() {
+            match line.split(' ').collect::<Vec<_>>()[..] {
+                ["T", name, ..] => current = name,
+                ["", field, _, type_] => table.entry(current).or_default().push((field, type_)),
+                _ => {}
+            }
+        }
+        let mut seen = BTreeSet::new();
+        for file in std::fs::read_dir(isopod_testkit::shared("manifests/gateway-api").unwrap()).unwrap() {
+            let path = file.unwrap().path();
+            if !path.file_name().unwrap().to_str().unwrap().starts_with("gateway.networking.k8s.io_") {
+                continue;
+            }
+            let crd = crate::yaml::read(&std::fs::read(path).unwrap()).unwrap().value;
+            let Some(kind) = crd["spec"]["names"]["kind"].as_str() else { continue };
+            let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+            compare(&table, if kind.ends_with("Route") { "Route" } else { kind }, schema, &mut seen);
+        }
+        let all = table
+            .iter()
+            .flat_map(|(type_, fields)| fields.iter().map(move |(name, _)| format!("{type_}.{name}")));
+        let experimental = [
+            "ListenerTLS.frontendValidation",
+            "Retry.codes",
+            "Retry.attempts",
+            "Retry.backoff",
+            "RouteRule.retry",
+        ];
+        assert_eq!(Vec::from_iter(all.filter(|field| !seen.contains(field))), experimental);
+    }
 }

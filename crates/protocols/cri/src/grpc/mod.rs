@@ -54,6 +54,7 @@ macro_rules! image_calls {
 }
 
 mod client;
+mod connection;
 mod server;
 
 pub use client::{Client, connect, with_metadata};

@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 
 use futures::future::BoxFuture;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
-use isopod_plugin_api::{AnyAuthority, Bytes};
+use isopod_plugin_api::Bytes;
 use tokio::net::UnixListener;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -65,7 +65,7 @@ where
     I: ImageService + ?Sized,
 {
     let connections = futures::stream::unfold(listener, |listener| async {
-        let stream = AnyAuthority::new(isopod_plugin_api::accept(&listener).await);
+        let stream = super::connection::Connection::new(isopod_plugin_api::accept(&listener).await);
         Some((Ok::<_, Infallible>(stream), listener))
     });
     tonic::transport::Server::builder()

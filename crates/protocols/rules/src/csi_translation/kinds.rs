@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use isopod_api::view::core::{
-    CSIPersistentVolumeSource as Csi, PersistentVolume, PersistentVolumeAccessMode, SecretReference,
+    CSIPersistentVolumeSource as Csi, PersistentVolume, PersistentVolumeAccessMode, PortworxVolumeSource,
+    SecretReference,
 };
-use isopod_api::view::{Dict, List, OneOf, Str, View};
+use isopod_api::view::{List, OneOf, Str, StringMap, View};
 
 use crate::csi_translation::successors::{Source, Untranslatable};
 
@@ -18,14 +19,15 @@ const PORTWORX_SECRET: [&str; 2] =
 
 /// A source with this handle and those of the attributes that are present.
 fn source<const N: usize>(handle: &str, attributes: [(&str, Option<&str>); N]) -> Csi {
-    let attributes: Dict<Str> =
+    let attributes: StringMap<Str> =
         attributes.into_iter().filter_map(|(key, value)| Some((key, value?))).collect();
     Csi::default().with(Csi::VOLUME_HANDLE, handle).with(Csi::VOLUME_ATTRIBUTES, attributes)
 }
 
 /// Adds `fsType` and `readOnly`, which all in-tree disks name as CSI does.
 fn with_mount_settings(mut source: Csi, disk: &impl View) -> Csi {
-    source.copy_from(Csi::FS_TYPE, disk.cast()).copy_from(Csi::READ_ONLY, disk.cast());
+    let disk = Csi::of(disk.json());
+    source.copy_from(Csi::FS_TYPE, disk).copy_from(Csi::READ_ONLY, disk);
     source
 }
 
@@ -121,7 +123,7 @@ pub(crate) fn portworx(volume: &PersistentVolume) -> Source {
     let [name, namespace] = PORTWORX_SECRET.map(|key| volume.metadata().annotations().get(key));
     let secret = name.zip(namespace).map(|(name, namespace)| secret(name, namespace));
     let mut source = source(disk.volume_id(), []);
-    source.copy_from(Csi::FS_TYPE, disk.cast());
+    source.set(Csi::FS_TYPE, disk.field(PortworxVolumeSource::FS_TYPE));
     for field in [
         Csi::CONTROLLER_PUBLISH_SECRET_REF,
         Csi::NODE_STAGE_SECRET_REF,

@@ -6,7 +6,7 @@ use isopod_api::view::core::{
     NodeSelector, NodeSelectorOperator, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolumeSpec,
     VolumeNodeAffinity,
 };
-use isopod_api::view::{Dict, Str, View};
+use isopod_api::view::{Str, StringMap, View};
 
 /// Kubernetes' zone and region labels, the current pair first.
 const LABELS: [(&str, &str); 2] = [
@@ -30,7 +30,7 @@ fn driver_labels(spec: &PersistentVolumeSpec) -> Option<(&'static str, Option<&'
 }
 
 /// Translates the node affinity of a volume that has these labels and still has its in-tree source.
-pub(crate) fn translate(spec: &mut PersistentVolumeSpec, labels: &Dict<Str>) {
+pub(crate) fn translate(spec: &mut PersistentVolumeSpec, labels: &StringMap<Str>) {
     let Some((driver_zone, driver_region)) = driver_labels(spec) else { return };
     let (zone, region) = LABELS
         .into_iter()

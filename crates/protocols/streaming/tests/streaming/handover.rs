@@ -8,7 +8,7 @@ use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use isopod_streaming::{
-    Backend, BackendFuture, Command, Handover, PortStream, Session, StreamingServer, Streams,
+    Backend, BackendFuture, Command, PendingUpgrade, PortStream, Session, StreamingServer, Streams,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::sleep;
@@ -50,10 +50,10 @@ fn dial(program: &str, guard: &Arc<()>, shutdown: &CancellationToken) -> (String
     let url = server.url(Session::Exec(command)).unwrap();
     let (guard, shutdown) = (guard.clone(), shutdown.clone());
     let service = hyper::service::service_fn(move |mut request: http::Request<Incoming>| {
-        let client = Handover::take(&mut request).holding(guard.clone()).until(shutdown.clone());
+        let client = PendingUpgrade::take(&mut request).holding(guard.clone()).until(shutdown.clone());
         let mut onward = request.map(drop);
         onward.extensions_mut().insert(client);
-        let client = Handover::take(&mut onward);
+        let client = PendingUpgrade::take(&mut onward);
         std::future::ready(Ok::<_, std::convert::Infallible>(server.respond(&onward, client).map(Full::new)))
     });
     let (near, far) = tokio::io::duplex(1000);

@@ -10,8 +10,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use isopod_streaming::spdy::Frame;
 use isopod_streaming::{
-    Backend, BackendFuture, Command, Handover, OpenStreams, PortStream, STOP_GRACE, Session, StreamingServer,
-    Streams,
+    Backend, BackendFuture, Command, OpenStreams, PendingUpgrade, PortStream, STOP_GRACE, Session,
+    StreamingServer, Streams,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
@@ -46,7 +46,7 @@ impl Backend for Job {
 async fn proxy(
     runtime: &StreamingServer,
     request: http::Request<()>,
-    client: Handover,
+    client: PendingUpgrade,
 ) -> http::Response<Bytes> {
     let handshake = hyper::client::conn::http1::handshake::<_, Empty<Bytes>>(TokioIo::new(runtime.dial()));
     let (mut sender, connection) = handshake.await.unwrap();
@@ -63,7 +63,7 @@ async fn start(is_proxied: bool, open: &OpenStreams, shutdown: &CancellationToke
         runtime.url(Session::Exec(Command { stdin: true, stdout: true, ..Command::default() })).unwrap();
     let (guard, shutdown) = (open.guard(), shutdown.clone());
     let service = service_fn(move |mut request: http::Request<Incoming>| {
-        let client = Handover::take(&mut request).holding(guard.clone()).until(shutdown.clone());
+        let client = PendingUpgrade::take(&mut request).holding(guard.clone()).until(shutdown.clone());
         let (runtime, request) = (runtime.clone(), request.map(drop));
         async move {
             let response = match is_proxied {

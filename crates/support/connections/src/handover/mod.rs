@@ -14,6 +14,9 @@
 //!
 //! `SO_REUSEPORT` would need two processes at once, which the lock on the data directory rules out, and it resets the
 //! connections in the backlog of the socket that closes.
+//!
+//! A restart in place closes no listening socket that carries users' traffic, and such a socket never reaches a shim, a
+//! container or a plugin.
 
 #![warn(missing_docs)]
 

@@ -11,6 +11,8 @@
 //!
 //! Invariant: a request takes no lock that other connections share, except to authenticate its connection once and to
 //! enter a [`KeyedLimit`], or [`Shares`] without a [`NamespaceShare`].
+//!
+//! Every TCP listener admits its clients here, and keeps running when the process is out of file descriptors.
 
 #![warn(missing_docs)]
 

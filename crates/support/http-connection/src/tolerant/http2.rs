@@ -1,4 +1,5 @@
-//! Finds each `:path` that the `h2` crate would refuse, and moves it to the [`CARRIER`] header.
+//! Finds each `:path` that the `h2` crate would refuse, and moves it to the [`CARRIER`] header. For gRPC servers it drops
+//! such an `:authority` instead: etcdctl 3.4 sends a whole URL, and most clients of a Unix socket its path.
 //!
 //! A placeholder of the same length takes its place, so the HPACK tables of both ends keep the same sizes. A client may
 //! later refer to that entry by its index, which follows from the number of entries that were added since.
@@ -27,8 +28,16 @@ const FIRST_DYNAMIC_INDEX: usize = 62;
 /// Frames of a header block that need not be full. `h2` allows a few, and ends the connection at more.
 const SHORT_FRAMES_MAX: usize = 8;
 
+/// The pseudo-header that a connection repairs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum PseudoHeader {
+    Path,
+    Authority,
+}
+
 /// The position in the frames of a connection.
 pub(super) struct Frames {
+    repairs: PseudoHeader,
     /// The bytes to pass on before the next frame.
     left: usize,
     /// The number of entries that the client has added to its table.
@@ -37,15 +46,15 @@ pub(super) struct Frames {
     placeholders: VecDeque<(usize, Vec<u8>)>,
 }
 
-/// A path for the carrier, and where its string is in the header block, unless an index stands for it.
-struct RefusedPath {
-    path: Vec<u8>,
+/// A refused value, and where its string is in the header block, unless an index stands for it.
+struct Refused {
+    value: Vec<u8>,
     literal: Option<Range<usize>>,
 }
 
 impl Frames {
-    pub(super) fn after(preface: &[u8]) -> Self {
-        Self { left: preface.len(), added: 0, placeholders: VecDeque::new() }
+    pub(super) fn after(preface: &[u8], repairs: PseudoHeader) -> Self {
+        Self { repairs, left: preface.len(), added: 0, placeholders: VecDeque::new() }
     }
 
     /// Whether the connection would serve a placeholder if the rest of it were left unchanged.
@@ -95,28 +104,39 @@ impl Frames {
             block.to_mut().extend(payload);
             rest = after;
         }
-        let Some(RefusedPath { path, literal }) = self.search(&block)? else { return Some(Step::Pass(end)) };
+        let Some(Refused { value, literal }) = self.search(&block)? else { return Some(Step::Pass(end)) };
         let mut block = block.into_owned();
         if let Some(literal) = literal {
-            let mut placeholder = vec![b'_'; path.len()];
-            placeholder[0] = b'/';
+            let mut placeholder = vec![b'X'; value.len()];
+            if self.repairs == PseudoHeader::Path {
+                placeholder.fill(b'_');
+                placeholder[0] = b'/';
+            }
             block.splice(literal, plain_string(&placeholder));
         }
-        block.push(0);
-        block.extend([CARRIER.as_str().as_bytes(), &path].into_iter().flat_map(plain_string));
+        if self.repairs == PseudoHeader::Path {
+            block.push(0);
+            block.extend([CARRIER.as_str().as_bytes(), &value].into_iter().flat_map(plain_string));
+        }
         Some(Step::Replace(end, frames(&block, flags & END_STREAM, &input[5..FRAME_HEAD_BYTES])))
     }
 
     /// Follows a header block (RFC 7541, section 6). `None` if it is malformed.
-    fn search(&mut self, block: &[u8]) -> Option<Option<RefusedPath>> {
+    fn search(&mut self, block: &[u8]) -> Option<Option<Refused>> {
         let (mut rest, mut found) = (block, None);
+        // Its name, and its indexes in the static table.
+        let (wanted, indexes) = match self.repairs {
+            PseudoHeader::Path => (&b":path"[..], 4..=5),
+            PseudoHeader::Authority => (&b":authority"[..], 1..=1),
+        };
+        let refused = if self.repairs == PseudoHeader::Path { refused_path } else { refused_authority };
         while let Some(&first) = rest.first() {
             let is_added = match first {
                 0x80.. => {
                     let age = integer(&mut rest, 0x7f)?.checked_sub(FIRST_DYNAMIC_INDEX);
                     let mut known = self.placeholders.iter();
                     if let Some((_, path)) = known.find(|(added, _)| Some(self.added - added) == age) {
-                        found = found.or_else(|| Some(RefusedPath { path: path.clone(), literal: None }));
+                        found = found.or_else(|| Some(Refused { value: path.clone(), literal: None }));
                     }
                     continue;
                 }
@@ -127,24 +147,24 @@ impl Frames {
                 }
                 _ => false,
             };
-            let is_path = match integer(&mut rest, if is_added { 0x3f } else { 0xf })? {
+            let is_wanted = match integer(&mut rest, if is_added { 0x3f } else { 0xf })? {
                 0 => match string(&mut rest)? {
-                    (name, true) => huffman::decode(name).eq(*b":path"),
-                    (name, false) => name == b":path",
+                    (name, true) => huffman::decode(name).eq(wanted.iter().copied()),
+                    (name, false) => name == wanted,
                 },
-                index => matches!(index, 4 | 5),
+                index => indexes.contains(&index),
             };
             let start = block.len() - rest.len();
             let (value, is_coded) = string(&mut rest)?;
             self.added += usize::from(is_added);
-            if is_path
+            if is_wanted
                 && found.is_none()
-                && let Some(path) = refused_path(value, is_coded)
+                && let Some(path) = refused(value, is_coded)
             {
-                if is_added {
+                if is_added && self.repairs == PseudoHeader::Path {
                     self.remember(path.clone());
                 }
-                found = Some(RefusedPath { path, literal: Some(start..block.len() - rest.len()) });
+                found = Some(Refused { value: path, literal: Some(start..block.len() - rest.len()) });
             }
         }
         Some(found)
@@ -168,6 +188,11 @@ fn refused_path(value: &[u8], is_coded: bool) -> Option<Vec<u8>> {
         value.iter().copied().any(is_unusual).then(|| value.to_vec())?
     };
     (path.starts_with(b"/") && escaped(&path).is_some()).then_some(path)
+}
+
+fn refused_authority(value: &[u8], is_coded: bool) -> Option<Vec<u8>> {
+    let authority: Vec<u8> = if is_coded { huffman::decode(value).collect() } else { value.to_vec() };
+    hyper::http::uri::Authority::try_from(&authority[..]).is_err().then_some(authority)
 }
 
 /// The length, type and flags of a frame.

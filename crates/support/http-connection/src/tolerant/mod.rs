@@ -23,7 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::unread::LingerTimer;
 use http1::Messages;
-use http2::Frames;
+use http2::{Frames, PseudoHeader};
 pub use target::{RawTarget, restore_target};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
@@ -52,7 +52,7 @@ enum Scanner {
     /// The protocol is not known yet.
     Start {
         dialect: Dialect,
-        repairs_http2: bool,
+        repairs_http2: Option<PseudoHeader>,
     },
     Http1(Messages),
     Http2(Frames),
@@ -65,8 +65,8 @@ impl Scanner {
         match self {
             Self::Start { dialect, repairs_http2 } => {
                 *self = match input.starts_with(PREFACE) {
-                    true if *repairs_http2 => Self::Http2(Frames::after(PREFACE)),
-                    true => Self::Opaque,
+                    true => repairs_http2
+                        .map_or(Self::Opaque, |header| Self::Http2(Frames::after(PREFACE, header))),
                     false if PREFACE.starts_with(input) => return Step::Incomplete,
                     false => Self::Http1(Messages::requests(*dialect)),
                 };
@@ -159,12 +159,22 @@ impl<S> Tolerant<S> {
     /// A server's end of a connection, whose requests must go through [`restore_target`]. Lines and header blocks are
     /// repaired up to `head_bytes_max`.
     pub fn server(stream: S, dialect: Dialect, head_bytes_max: usize) -> Self {
-        Self::with(stream, Scanner::Start { dialect, repairs_http2: true }, head_bytes_max)
+        Self::with(
+            stream,
+            Scanner::Start { dialect, repairs_http2: Some(PseudoHeader::Path) },
+            head_bytes_max,
+        )
     }
 
     /// The same in Go's dialect and only for HTTP/1, which needs no [`restore_target`].
     pub fn http1_server(stream: S) -> Self {
-        Self::with(stream, Scanner::Start { dialect: Dialect::Go, repairs_http2: false }, u16::MAX.into())
+        Self::with(stream, Scanner::Start { dialect: Dialect::Go, repairs_http2: None }, u16::MAX.into())
+    }
+
+    /// As [`Self::http1_server`], and accepts any `:authority` in HTTP/2, as grpc-go does.
+    pub fn grpc_server(stream: S) -> Self {
+        let repairs_http2 = Some(PseudoHeader::Authority);
+        Self::with(stream, Scanner::Start { dialect: Dialect::Go, repairs_http2 }, u16::MAX.into())
     }
 
     /// A client's end of an HTTP/1 connection, for one response in nginx's dialect.

@@ -225,7 +225,7 @@ fn mutation(mutation: &At<'_, Mutation>, compiler: &Compiler) {
     let (patch, other_patch) = (mutation.field(own), mutation.field(other));
     if patch.is_set() {
         // Both kinds of patches have the same fields.
-        let expression = patch.cast::<JSONPatch>().expression();
+        let expression = patch.any().typed::<JSONPatch>().expression();
         match expression.str().trim() {
             "" => expression.required(""),
             source => compiles(&expression, source, compiler.compile(source, purpose)),

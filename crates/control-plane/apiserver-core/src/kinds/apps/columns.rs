@@ -3,6 +3,7 @@
 use isopod_api::Value;
 use isopod_api::view::View;
 use isopod_api::view::apps::{ControllerRevision, DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use isopod_api::view::core::ReplicationController;
 use jiff::Timestamp;
 
 use crate::kinds::columns::{CONTAINERS, Column, IMAGES, SELECTOR, labels, selector};
@@ -29,7 +30,11 @@ pub(super) fn replicas(object: &Value, _: Timestamp) -> Vec<Value> {
         status.ready_replicas().into(),
         containers,
         images,
-        if has_labels { labels(spec.selector().cast()) } else { selector(spec.selector()) },
+        if has_labels {
+            labels(ReplicationController::of(object).spec().selector())
+        } else {
+            selector(spec.selector())
+        },
     ]
 }
 

@@ -4,7 +4,7 @@ use isopod_api::Value;
 use isopod_api::view::autoscaling::{
     HorizontalPodAutoscaler, MetricSourceType, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus,
 };
-use isopod_api::view::{Amount, View};
+use isopod_api::view::{QuantityString, View};
 use jiff::Timestamp;
 
 use crate::kinds::columns::Column;
@@ -84,8 +84,8 @@ fn usage(target: &MetricTarget, current: &MetricValueStatus) -> String {
     )
 }
 
-fn amount(amount: &Amount) -> &str {
-    amount.if_set().map_or("<unknown>", Amount::text)
+fn amount(amount: &QuantityString) -> &str {
+    amount.if_set().map_or("<unknown>", QuantityString::text)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ mod validate;
 use isopod_api::Value;
 use isopod_api::view::batch::{CompletionMode, CronJob, Job, JobSpec};
 use isopod_api::view::meta::ObjectMeta;
-use isopod_api::view::{Dict, Str, View};
+use isopod_api::view::{Str, StringMap, View};
 
 use super::{Absent, Context, Strategy, pod};
 
@@ -57,7 +57,7 @@ fn prepare_job(job: &mut Value, _: &Context<'_>) {
     let defaulted =
         own.is_none_or(|own| own.is_empty() || of_pods.is_some_and(|of_pods| own.is_clone_of(of_pods)));
     // Labels that the client set are left to validation.
-    let add = |labels: &mut Dict<Str>, key: &str, value: &str| {
+    let add = |labels: &mut StringMap<Str>, key: &str, value: &str| {
         if !labels.contains_key(key) {
             labels.insert(key, value);
         }

@@ -2,7 +2,7 @@
 
 use isopod_api::field::Error;
 use isopod_api::names;
-use isopod_api::view::{At, Cursor, Dict, Str};
+use isopod_api::view::{At, Cursor, Str, StringMap};
 
 use crate::kinds::meta::{subdomain, validate_annotations};
 
@@ -53,7 +53,7 @@ pub(in crate::kinds) fn pod_certificate_seconds(signer: &str) -> (i64, i64) {
 }
 
 /// Validates the annotations that a pod passes to a signer, whose keys need a domain.
-pub(in crate::kinds) fn user_annotations(annotations: &At<'_, Dict<Str>>) {
+pub(in crate::kinds) fn user_annotations(annotations: &At<'_, StringMap<Str>>) {
     annotations.report_all(validate_annotations(annotations.view(), &annotations.location()));
     for (key, _) in annotations.entries().filter(|(key, _)| !key.contains('/')) {
         annotations.invalid_as(key, r#"must be a domain-prefixed key (such as "acme.io/foo")"#);

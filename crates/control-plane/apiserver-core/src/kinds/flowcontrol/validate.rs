@@ -102,7 +102,7 @@ fn subject(subject: &At<'_, Subject>) {
             (true, true) if name == "ServiceAccount" => service_account(&subject.service_account()),
             // A group has the same fields as a user.
             (true, true) => {
-                value.cast::<UserSubject>().name().needs_text();
+                value.any().typed::<UserSubject>().name().needs_text();
             }
             (false, false) => {}
         }

@@ -5,7 +5,7 @@ mod validate;
 use isopod_api::Value;
 use isopod_api::release::changes::kinds as changes;
 use isopod_api::view::core::ResourceQuota;
-use isopod_api::view::{Amount, View};
+use isopod_api::view::{QuantityString, View};
 use jiff::Timestamp;
 
 use super::Strategy;
@@ -62,8 +62,8 @@ fn quota_row(quota: &Value, _: Timestamp) -> Vec<Value> {
     let (mut requests, mut limits) = (Vec::new(), Vec::new());
     let status = ResourceQuota::of(quota).status();
     for (resource, bound) in status.hard().iter() {
-        let used = status.used().get(resource).map_or("0", Amount::text);
-        let cell = format!("{resource}: {used}/{}", bound.if_set().map_or("0", Amount::text));
+        let used = status.used().get(resource).map_or("0", QuantityString::text);
+        let cell = format!("{resource}: {used}/{}", bound.if_set().map_or("0", QuantityString::text));
         if resource.starts_with("limits.") { limits.push(cell) } else { requests.push(cell) }
     }
     vec![requests.join(", ").into(), limits.join(", ").into()]

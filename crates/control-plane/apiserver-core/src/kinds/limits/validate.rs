@@ -7,7 +7,7 @@ use isopod_api::quantity::Quantity;
 use isopod_api::view::core::{
     LimitRange, LimitRangeItem, ResourceQuota, ResourceQuotaScope, ResourceQuotaSpec, ScopeSelectorOperator,
 };
-use isopod_api::view::{Amount, At, Cursor, Dict, Field, OneOf, View, check, check_update};
+use isopod_api::view::{At, Cursor, Field, OneOf, QuantityString, StringMap, View, check, check_update};
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
@@ -49,7 +49,7 @@ pub(super) fn quota(object: &Value, _: &Context<'_>) -> ErrorList {
     })
 }
 
-fn hard(hard: &At<'_, Dict<Amount>>) {
+fn hard(hard: &At<'_, StringMap<QuantityString>>) {
     for (name, amount) in hard.entries() {
         known_resource(name, &amount);
         if !name.contains('/') && !is_standard(name) {
@@ -74,7 +74,7 @@ fn can_track(scope: Scope, resource: &str) -> bool {
 }
 
 /// The scopes named in `list` must be able to track the quota's resources, and must not exclude each other.
-fn compatible(list: &Cursor<'_>, scopes: &[Scope], hard: &Dict<Amount>) {
+fn compatible(list: &Cursor<'_>, scopes: &[Scope], hard: &StringMap<QuantityString>) {
     let tracks_all = |scope: &Scope| hard.keys().all(|name| !is_standard(name) || can_track(*scope, name));
     if !scopes.iter().all(tracks_all) {
         list.invalid("unsupported scope applied to resource");
@@ -145,7 +145,7 @@ pub(super) fn quota_status(new: &Value, _: &Value, _: &Context<'_>) -> ErrorList
 }
 
 /// A field of a limit that has an amount for each resource.
-type Bound = Field<LimitRangeItem, Dict<Amount>>;
+type Bound = Field<LimitRangeItem, StringMap<QuantityString>>;
 
 const MIN: Bound = LimitRangeItem::MIN;
 const MAX: Bound = LimitRangeItem::MAX;

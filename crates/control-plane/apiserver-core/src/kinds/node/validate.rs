@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::view::core::{AvoidPods, Node, NodeSpec, NodeStatus, Taint};
 use isopod_api::view::node::RuntimeClass;
-use isopod_api::view::{At, Dict, List, Str, View, check, check_update};
+use isopod_api::view::{At, List, Str, StringMap, View, check, check_update};
 use isopod_api::{Map, Value, names};
 
 use crate::kinds::Context;
@@ -37,7 +37,7 @@ fn taints(taints: &At<'_, List<Taint>>) {
 }
 
 /// Validates the obsolete annotations that hold JSON.
-fn annotations(annotations: &At<'_, Dict<Str>>) {
+fn annotations(annotations: &At<'_, StringMap<Str>>) {
     if let Some(list) = json_annotation::<Vec<Value>>(annotations, TAINTS) {
         taints(&annotations.elsewhere(TAINTS).holding(List::of(&list.into())));
     }

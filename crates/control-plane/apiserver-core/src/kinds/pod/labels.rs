@@ -4,7 +4,7 @@
 use isopod_api::json;
 use isopod_api::view::core::{Affinity, Pod, PodAffinity, PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};
 use isopod_api::view::meta::LabelSelector;
-use isopod_api::view::{Dict, Str, View};
+use isopod_api::view::{Str, StringMap, View};
 
 /// Adds a selector expression for every key in `matchLabelKeys` and `mismatchLabelKeys` that the pod has as a label.
 pub(super) fn merge_match_label_keys(pod: &mut Pod) {
@@ -15,20 +15,26 @@ pub(super) fn merge_match_label_keys(pod: &mut Pod) {
         merge(constraint.cast_mut(), &labels);
     }
     let Some(affinity) = spec.field_mut(PodSpec::AFFINITY) else { return };
-    for kind in [Affinity::POD_AFFINITY.any(), Affinity::POD_ANTI_AFFINITY.any()] {
-        let Some(terms) = affinity.field_mut(kind).map(View::cast_mut::<PodAffinity>) else { continue };
-        for term in terms.required_during_scheduling_ignored_during_execution_mut() {
-            merge(term, &labels);
-        }
-        for weighted in terms.preferred_during_scheduling_ignored_during_execution_mut() {
-            if let Some(term) = weighted.field_mut(WeightedPodAffinityTerm::POD_AFFINITY_TERM) {
-                merge(term, &labels);
-            }
+    if let Some(terms) = affinity.field_mut(Affinity::POD_AFFINITY) {
+        merge_all(terms, &labels);
+    }
+    if let Some(terms) = affinity.field_mut(Affinity::POD_ANTI_AFFINITY) {
+        merge_all(terms.cast_mut(), &labels);
+    }
+}
+
+fn merge_all(terms: &mut PodAffinity, labels: &StringMap<Str>) {
+    for term in terms.required_during_scheduling_ignored_during_execution_mut() {
+        merge(term, labels);
+    }
+    for weighted in terms.preferred_during_scheduling_ignored_during_execution_mut() {
+        if let Some(term) = weighted.field_mut(WeightedPodAffinityTerm::POD_AFFINITY_TERM) {
+            merge(term, labels);
         }
     }
 }
 
-fn merge(term: &mut PodAffinityTerm, labels: &Dict<Str>) {
+fn merge(term: &mut PodAffinityTerm, labels: &StringMap<Str>) {
     if !term.has(PodAffinityTerm::LABEL_SELECTOR) {
         return;
     }

@@ -5,7 +5,7 @@ use isopod_api::field::ErrorList;
 use isopod_api::release::Gate;
 use isopod_api::release::changes::kinds as changes;
 use isopod_api::view::core::{Container, Pod, PodSpec, ResourceRequirements};
-use isopod_api::view::{Amount, At, Cursor, Dict, Field, View, check_update};
+use isopod_api::view::{At, Cursor, Field, QuantityString, StringMap, View, check_update};
 use isopod_rules::pod::{MIRROR, is_sidecar};
 use isopod_rules::qos::QosClass;
 
@@ -32,7 +32,7 @@ pub(super) fn validate(new: &Value, old: &Value, context: &Context<'_>) -> Error
 }
 
 const CPU_AND_MEMORY: [&str; 2] = ["cpu", "memory"];
-const AMOUNTS: [Field<ResourceRequirements, Dict<Amount>>; 2] =
+const AMOUNTS: [Field<ResourceRequirements, StringMap<QuantityString>>; 2] =
     [ResourceRequirements::REQUESTS, ResourceRequirements::LIMITS];
 
 fn resize(new: &At<'_, Pod>, old: &At<'_, Pod>) {

@@ -8,7 +8,7 @@ use isopod_api::field::Path;
 use isopod_api::view::core::{
     Container, PersistentVolumeClaimSpec, Pod, PodSpec, PodTemplateSpec, VolumeResourceRequirements,
 };
-use isopod_api::view::{Amount, At, Cursor, Dict, Str, View, check, check_update};
+use isopod_api::view::{At, Cursor, QuantityString, Str, StringMap, View, check, check_update};
 use isopod_api::{Value, names};
 
 use super::overlaps;
@@ -232,7 +232,7 @@ pub(in crate::kinds) fn claim_warnings(spec: &PersistentVolumeClaimSpec, path: &
 }
 
 fn fractions_of_bytes(
-    amounts: &Dict<Amount>,
+    amounts: &StringMap<QuantityString>,
     path: impl Fn() -> Path,
     resources: &[&str],
     warnings: &mut Vec<String>,

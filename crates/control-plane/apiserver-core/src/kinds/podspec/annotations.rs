@@ -3,7 +3,7 @@
 
 use isopod_api::Value;
 use isopod_api::view::core::{AppArmorProfile, AppArmorProfileType, Container, PodSpec, SeccompProfile};
-use isopod_api::view::{At, Cursor, Dict, Str, View};
+use isopod_api::view::{At, Cursor, Str, StringMap, View};
 use isopod_rules::pod::MIRROR;
 
 use super::container::descending_path;
@@ -22,7 +22,7 @@ const LOCALHOST: &str = "localhost/";
 
 /// Validates annotations. In a new pod and in a template, the security profiles `must_agree` with their fields.
 pub(in crate::kinds) fn annotations(
-    annotations: &At<'_, Dict<Str>>,
+    annotations: &At<'_, StringMap<Str>>,
     spec: &At<'_, PodSpec>,
     must_agree: bool,
 ) {
@@ -58,7 +58,7 @@ pub(in crate::kinds) fn json_annotation<T: serde::de::DeserializeOwned>(
 }
 
 /// The deletion cost must be a 32-bit integer without a plus sign or leading zeros.
-pub(in crate::kinds) fn deletion_cost(annotations: &At<'_, Dict<Str>>) {
+pub(in crate::kinds) fn deletion_cost(annotations: &At<'_, StringMap<Str>>) {
     let cost = annotations.entry(DELETION_COST);
     let text = cost.str();
     let canonical = text == "0" || text.starts_with(|c: char| c == '-' || ('1'..='9').contains(&c));

@@ -262,7 +262,7 @@ mod tests {
                 "volumes": [{"name": "work", "emptyDir": {}}, {"name": "secret", "secret": {}}]});
             texts(&check(Container::of(&env), |object| {
                 variables(&object.env());
-                files(&object.env(), &object.cast::<PodSpec>().volumes());
+                files(&object.env(), &object.clone().any().typed::<PodSpec>().volumes());
             }))
             .join("\n")
             .replace("env[0].valueFrom.fileKeyRef.", "")

@@ -11,7 +11,7 @@ use isopod_api::view::core::{
     GlusterfsPersistentVolumeSource, ISCSIPersistentVolumeSource, QuobyteVolumeSource,
     RBDPersistentVolumeSource, SecretReference, StorageOSPersistentVolumeSource, Volume,
 };
-use isopod_api::view::{At, Cursor, Dict, List, Str};
+use isopod_api::view::{At, Cursor, List, Str, StringMap};
 use regex::Regex;
 
 /// The formats of iSCSI names. As in upstream, an IQN is not anchored at its start.
@@ -42,21 +42,22 @@ const STORAGEOS: &str = Volume::STORAGEOS.name();
 /// Validates a source of type `kind` in the volume `name`. Secret references of a PersistentVolume have a namespace.
 pub(in crate::kinds) fn in_tree_source(kind: &str, source: &Cursor<'_>, name: &str, persistent: bool) {
     // The sources of a PersistentVolume have all the fields of those of a pod.
+    let source = source.clone();
     match kind {
-        AWS => partition(&source.cast::<AWSElasticBlockStoreVolumeSource>().partition()),
-        GCE => partition(&source.cast::<GCEPersistentDiskVolumeSource>().partition()),
-        AZURE_FILE => azure_file(&source.cast()),
-        AZURE_DISK => azure_disk(&source.cast()),
-        CEPHFS => monitors(&source.cast::<CephFSPersistentVolumeSource>().monitors()),
-        RBD => monitors(&source.cast::<RBDPersistentVolumeSource>().monitors()),
-        CINDER => secret(&source.cast::<CinderPersistentVolumeSource>().secret_ref(), persistent),
-        FC => fibre_channel(&source.cast()),
-        FLEX_VOLUME => flex_options(&source.cast::<FlexPersistentVolumeSource>().options()),
-        FLOCKER => flocker(&source.cast()),
-        GLUSTERFS => glusterfs(&source.cast()),
-        ISCSI => iscsi(&source.cast(), name, persistent),
-        QUOBYTE => quobyte(&source.cast()),
-        STORAGEOS => storageos(&source.cast(), persistent),
+        AWS => partition(&source.typed::<AWSElasticBlockStoreVolumeSource>().partition()),
+        GCE => partition(&source.typed::<GCEPersistentDiskVolumeSource>().partition()),
+        AZURE_FILE => azure_file(&source.typed()),
+        AZURE_DISK => azure_disk(&source.typed()),
+        CEPHFS => monitors(&source.typed::<CephFSPersistentVolumeSource>().monitors()),
+        RBD => monitors(&source.typed::<RBDPersistentVolumeSource>().monitors()),
+        CINDER => secret(&source.typed::<CinderPersistentVolumeSource>().secret_ref(), persistent),
+        FC => fibre_channel(&source.typed()),
+        FLEX_VOLUME => flex_options(&source.typed::<FlexPersistentVolumeSource>().options()),
+        FLOCKER => flocker(&source.typed()),
+        GLUSTERFS => glusterfs(&source.typed()),
+        ISCSI => iscsi(&source.typed(), name, persistent),
+        QUOBYTE => quobyte(&source.typed()),
+        STORAGEOS => storageos(&source.typed(), persistent),
         _ => {}
     }
 }
@@ -134,7 +135,7 @@ fn fibre_channel(source: &At<'_, FCVolumeSource>) {
     }
 }
 
-fn flex_options(options: &At<'_, Dict<Str>>) {
+fn flex_options(options: &At<'_, StringMap<Str>>) {
     for (key, option) in options.entries() {
         let domain = format!(".{}", key.split('/').next().unwrap_or_default().to_lowercase());
         if domain.ends_with(".kubernetes.io") || domain.ends_with(".k8s.io") {

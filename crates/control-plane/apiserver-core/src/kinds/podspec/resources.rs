@@ -4,7 +4,7 @@ use isopod_api::field::Error;
 use isopod_api::names;
 use isopod_api::quantity::Quantity;
 use isopod_api::view::core::{PodResourceClaim, PodSpec, ResourceRequirements};
-use isopod_api::view::{Amount, At, Cursor, Dict, List, NOT_NEGATIVE, View};
+use isopod_api::view::{At, Cursor, List, NOT_NEGATIVE, QuantityString, StringMap, View};
 use isopod_rules::resource_names::{HUGE_PAGES, is_extended, is_native, is_pod_level};
 use isopod_rules::resources::{Kind, Options, of_containers};
 
@@ -134,7 +134,7 @@ pub(in crate::kinds) fn requirements(
 }
 
 /// The overhead follows the rules of a container's limits.
-pub(in crate::kinds) fn overhead(overhead: &At<'_, Dict<Amount>>) {
+pub(in crate::kinds) fn overhead(overhead: &At<'_, StringMap<QuantityString>>) {
     if !overhead.is_empty() {
         let limits = ResourceRequirements::default().with(ResourceRequirements::LIMITS, overhead.view());
         bounds(&overhead.holding(&limits), container_name);

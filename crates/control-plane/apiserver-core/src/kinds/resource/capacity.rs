@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use isopod_api::quantity::Quantity;
 use isopod_api::release::changes::kinds as changes;
 use isopod_api::view::resource::{CapacityRequestPolicy, CapacityRequestPolicyRange, Device};
-use isopod_api::view::{Amount, At, Cursor, List, NOT_NEGATIVE};
+use isopod_api::view::{At, Cursor, List, NOT_NEGATIVE, QuantityString};
 
 const VALID_VALUES_MAX: usize = 10;
 
@@ -35,7 +35,7 @@ fn request_policy(policy: &At<'_, CapacityRequestPolicy>, capacity: Quantity) {
     }
 }
 
-fn valid_values(values: &At<'_, List<Amount>>, default: Quantity, capacity: Quantity) {
+fn valid_values(values: &At<'_, List<QuantityString>>, default: Quantity, capacity: Quantity) {
     values.at_most(VALID_VALUES_MAX);
     let (mut seen, mut previous) = (BTreeSet::new(), None);
     for value in values.items() {

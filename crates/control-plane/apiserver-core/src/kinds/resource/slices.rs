@@ -8,7 +8,7 @@ use isopod_api::view::resource::{
     Counter, CounterSet, Device, DeviceCounterConsumption, DeviceTaint, DeviceTaintRule, ResourceSlice,
     ResourceSliceSpec,
 };
-use isopod_api::view::{Any, At, Dict, Field, List, Str, View, check, check_update};
+use isopod_api::view::{Any, At, Field, List, Str, StringMap, View, check, check_update};
 use isopod_api::{Value, names};
 
 use super::validate::{effects, pool_name};
@@ -118,7 +118,7 @@ fn devices(devices: &At<'_, List<Device>>, select_nodes: bool) {
 fn counter_sets<T: View>(
     sets: &At<'_, List<T>>,
     key: Field<T, Str>,
-    counters: Field<T, Dict<Counter>>,
+    counters: Field<T, StringMap<Counter>>,
     max: usize,
 ) {
     sets.at_most(max);

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use isopod_api::field::{Error, ErrorList};
 use isopod_api::view::core::TopologySelectorTerm;
 use isopod_api::view::storage::{StorageClass, VolumeAttributesClass};
-use isopod_api::view::{At, Cursor, Dict, List, Str, View, check, check_update};
+use isopod_api::view::{At, Cursor, List, Str, StringMap, View, check, check_update};
 use isopod_api::{Value, names};
 
 use crate::kinds::Context;
@@ -18,7 +18,7 @@ fn provisioner(name: &Cursor<'_>) {
     name.holding(Value::from(name.str().to_lowercase()).view::<Str>()).needs(names::is_qualified_name);
 }
 
-fn parameters(parameters: &At<'_, Dict<Str>>) {
+fn parameters(parameters: &At<'_, StringMap<Str>>) {
     if parameters.len() > PARAMETERS_MAX {
         return parameters.report(Error::too_long(&parameters.location(), PARAMETERS_MAX));
     }

@@ -7,8 +7,8 @@ use isopod_api::view::storage::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, TokenRequest, VolumeAttachment,
     VolumeAttributesClass,
 };
-use isopod_api::view::{Amount, List, OneOf, View};
-use isopod_rules::classes::{DEFAULT_CLASS, class_of};
+use isopod_api::view::{List, OneOf, QuantityString, View};
+use isopod_rules::classes::{DEFAULT_CLASS, class_of, class_of_volume};
 use jiff::Timestamp;
 
 use crate::kinds::columns::{AGE, Column, NAME, age_cell, name, name_and_default, or};
@@ -37,7 +37,7 @@ pub(super) fn volume(volume: &Value, _: Timestamp) -> Vec<Value> {
         spec.persistent_volume_reclaim_policy().text().into(),
         phase(volume.metadata(), status.phase().text()).into(),
         claim.unwrap_or_default().into(),
-        class_of(volume.cast()).unwrap_or_default().into(),
+        class_of_volume(volume).into(),
         spec.volume_attributes_class_name().unwrap_or(UNSET).into(),
         status.reason().into(),
         spec.volume_mode().if_set().map_or(UNSET, OneOf::text).into(),
@@ -169,7 +169,7 @@ pub(super) const CSI_CAPACITY: &[Column] = &[
 
 pub(super) fn csi_capacity(object: &Value, _: Timestamp) -> Vec<Value> {
     let capacity = CSIStorageCapacity::of(object);
-    let amount = capacity.capacity().if_set().map_or(UNSET, Amount::text);
+    let amount = capacity.capacity().if_set().map_or(UNSET, QuantityString::text);
     vec![name(object), capacity.storage_class_name().into(), amount.into()]
 }
 

@@ -8,7 +8,7 @@ use isopod_api::Value;
 use isopod_api::convert::convert;
 use isopod_api::facts::builtin;
 use isopod_api::names::url_segment;
-use isopod_api::object::{Object, api_version, split_api_version};
+use isopod_api::object::{api_version, split_api_version};
 use isopod_api::selector::LabelSelector;
 use isopod_api::status::Status;
 use isopod_api::view::View;
@@ -180,8 +180,7 @@ impl ParamKind {
         let selector = LabelSelector::from_value(selector.json())
             .map_err(|error| PolicyError::ParamSelector(error.into()))?;
         let all = self.list(namespace, objects).await?;
-        let all = all.into_iter().map(Object);
-        Ok(all.filter(|object| selector.matches(object)).map(|object| object.0).collect())
+        Ok(all.into_iter().filter(|object| selector.matches(object.metadata().labels())).collect())
     }
 
     /// A stored object in the version that the policy names.

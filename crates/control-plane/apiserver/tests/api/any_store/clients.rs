@@ -9,7 +9,7 @@ use isopod_api::object::value_of;
 use isopod_api::view::{View, core};
 use isopod_client::leader_election::ElectionOutcome;
 use isopod_client::{
-    EventRecorder, EventType, Informers, LeaderElectionConfig, LeaderElector, ObjectKey, Scope,
+    Client, EventRecorder, EventType, Informers, LeaderElectionConfig, LeaderElector, ObjectKey, Scope,
     object_reference,
 };
 use k8s_openapi::api::core::v1::{ConfigMap, Event};
@@ -36,28 +36,28 @@ async fn soon(what: &str, mut holds: impl AsyncFnMut() -> bool) {
 async fn informers_track_creates_updates_and_deletes() {
     let server = server().await;
     let client = Caller::new(&server).0;
-    let api: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
+    let api: Api<ConfigMap> = Api::namespaced(client.clone().into(), "default");
     api.create(&PostParams::default(), &map("a")).await.unwrap();
     let stop = CancellationToken::new();
     let informers = Informers::new(client, stop.clone());
-    let maps = informers.get::<ConfigMap>();
+    let maps = informers.get::<core::ConfigMap>();
     let metadata = informers.metadata(&ApiResource::erase::<ConfigMap>(&()), Scope::default());
     maps.wait_synced().await;
     metadata.wait_synced().await;
     let key = ObjectKey::new("default", "a");
-    assert!(maps.store().get(&key).is_some_and(|map| map.metadata.managed_fields.is_none()));
+    assert!(maps.store().get(&key).is_some_and(|map| map.metadata().managed_fields().is_empty()));
     assert!(metadata.store().get(&key).is_some());
     let mut changed = maps.subscribe();
     api.create(&PostParams::default(), &map("b")).await.unwrap();
     let patch = Patch::Merge(json!({"data": {"k": "v"}}));
     api.patch("a", &PatchParams::default(), &patch).await.unwrap();
-    soon("the change of a", async || maps.store().get(&key).is_some_and(|map| map.data.is_some())).await;
+    soon("the change of a", async || maps.store().get(&key).is_some_and(|map| map.data().is_set())).await;
     api.delete("b", &DeleteParams::default()).await.unwrap();
     soon("the deletion of b", async || maps.store().find("default", "b").is_none()).await;
     soon("the deletion of b's metadata", async || metadata.store().find("default", "b").is_none()).await;
     let next = tokio::time::timeout(Duration::from_secs(5), changed.next()).await.unwrap();
     assert_eq!(next.namespace(), "default");
-    let again = informers.get::<ConfigMap>();
+    let again = informers.get::<core::ConfigMap>();
     assert_eq!(again.store().len(), maps.store().len(), "one informer for each kind");
     stop.cancel();
     server.stop();
@@ -98,7 +98,7 @@ async fn leader_election_has_one_leader_and_hands_over_on_stop() {
 async fn repeated_events_increment_the_count_of_one_event() {
     let server = server().await;
     let client = Caller::new(&server).0;
-    let maps: Api<ConfigMap> = Api::namespaced(client.clone(), "default");
+    let maps: Api<ConfigMap> = Api::namespaced(client.clone().into(), "default");
     let subject = value_of(&maps.create(&PostParams::default(), &map("subject")).await.unwrap());
     let about = object_reference(subject.view::<core::ConfigMap>());
     let recorder = EventRecorder::new(client.clone(), "tester", "");
@@ -106,7 +106,7 @@ async fn repeated_events_increment_the_count_of_one_event() {
         recorder.event(about.clone(), EventType::Warning, "Tested", "it was tested");
     }
     recorder.action(about, EventType::Normal, "Bound", "Binding", "it was bound");
-    let events: Api<Event> = Api::namespaced(client, "default");
+    let events: Api<Event> = Api::namespaced(client.into(), "default");
     soon("events", async || {
         let list = events.list(&ListParams::default()).await.unwrap().items;
         let tested =
@@ -120,13 +120,13 @@ async fn repeated_events_increment_the_count_of_one_event() {
 }
 
 /// A client whose requests lose their extensions, as they do on the network.
-fn as_if_remote(client: kube::Client) -> kube::Client {
+fn as_if_remote(client: Client) -> Client {
     let service = tower::service_fn(move |mut request: http::Request<kube::client::Body>| {
         let client = client.clone();
         request.extensions_mut().clear();
         async move { client.send(request).await }
     });
-    kube::Client::new(service, "default")
+    Client::new(service, "default")
 }
 
 #[tokio::test]

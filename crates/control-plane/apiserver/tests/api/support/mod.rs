@@ -156,7 +156,7 @@ pub struct ApiResponse {
 
 /// A caller in the process.
 #[derive(Clone)]
-pub struct Caller(pub kube::Client);
+pub struct Caller(pub isopod_client::Client);
 
 impl Caller {
     pub fn new(server: &Arc<ApiServer>) -> Caller {

@@ -19,6 +19,7 @@ const STORE: &str = "ISOPOD_TEST_STORE";
 const TESTS: &str = "any_store::";
 
 /// A store without anything in it under the configuration's prefix, which is changed where the store is shared.
+#[allow(clippy::disallowed_methods, reason = "a setting of the tests")]
 pub async fn fresh_store(config: &mut Config) -> Arc<dyn Store> {
     match std::env::var(STORE).as_deref() {
         Err(_) => MemoryStore::new(),

@@ -9,7 +9,7 @@ use super::*;
 struct World {
     autoscaler: HorizontalPodAutoscaler,
     replicas: i32,
-    memory: Memory,
+    memory: ScalingHistory,
 }
 
 impl World {
@@ -19,7 +19,7 @@ impl World {
         let policy = json!({"type": "Pods", "value": 9, "periodSeconds": 1});
         let behavior = json!({"scaleDown": {"stabilizationWindowSeconds": 0, "policies": [policy]}});
         let spec = json!({"minReplicas": 0, "metrics": [metric], "behavior": behavior});
-        Self { autoscaler: autoscaler(spec), replicas, memory: Memory::default() }
+        Self { autoscaler: autoscaler(spec), replicas, memory: ScalingHistory::default() }
     }
 
     /// Runs a pass, and returns the replicas with the status of the condition `ScaledToZero`.

@@ -16,7 +16,7 @@ const AWAKE: Markers = Markers::Set(Activation::Awake);
 struct Workload {
     autoscaler: HorizontalPodAutoscaler,
     replicas: i32,
-    memory: Memory,
+    memory: ScalingHistory,
     markers: Markers,
     has_ready_endpoint: bool,
 }
@@ -36,7 +36,7 @@ impl Workload {
         Self {
             autoscaler,
             replicas: 1,
-            memory: Memory::default(),
+            memory: ScalingHistory::default(),
             markers: Markers::None,
             has_ready_endpoint: false,
         }

@@ -19,7 +19,7 @@ use isopod_rules::load_balancer::addresses;
 use super::range::PoolRange;
 use super::wishes::{Requested, SharingTerms, may_share, requested, tenant};
 use super::{has_family, is_wanted, node_addresses};
-use crate::meta::{Meta, key};
+use crate::meta::key;
 pub use history::History;
 
 /// Ends the search on a link whose router answers for every address.

@@ -20,10 +20,9 @@ use isopod_api::view::core::Pod;
 use isopod_client::{Change, Informer, ObjectKey};
 use isopod_controller_manager_core::autoscaling::traffic::{BuiltInMetric, Markers, has_just_slept};
 use isopod_controller_manager_core::autoscaling::{
-    Decision, Memory, MetricsError, MetricsQuery, MetricsResponse, ObservedMetrics, Settings, is_stopped,
-    selection, wants_metrics,
+    Decision, MetricsError, MetricsQuery, MetricsResponse, ObservedMetrics, ScalingHistory, Settings,
+    is_stopped, selection, wants_metrics,
 };
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::{Action, ApiError, Plan, Target};
 use isopod_rules::traffic::Activation;
 use parking_lot::Mutex;
@@ -76,7 +75,7 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
 /// The state of one HPA between passes.
 #[derive(Default)]
 struct AutoscalerState {
-    memory: Memory,
+    memory: ScalingHistory,
     /// The target's selector in the last pass.
     selector: Option<LabelSelector>,
     /// The resource version that the last status update has replaced, and when.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use isopod_backoff::Backoff;
-use isopod_client::WorkQueue;
+use isopod_client::{Client, WorkQueue};
 use isopod_controller_manager_core::garbage::Id;
 use isopod_controller_manager_core::plan::{Resource, Target};
 use parking_lot::Mutex;
@@ -85,7 +85,7 @@ impl Pace {
 }
 
 pub(super) struct Census {
-    client: kube::Client,
+    client: Client,
     /// How long the list of a resource is retried.
     patience: Duration,
     namespaces: WorkQueue<String>,
@@ -97,7 +97,7 @@ pub(super) struct Census {
 }
 
 impl Census {
-    pub(super) fn new(client: kube::Client, patience: Duration) -> Self {
+    pub(super) fn new(client: Client, patience: Duration) -> Self {
         Self {
             client,
             patience,
@@ -302,7 +302,7 @@ mod tests {
             sleep(delay).await;
             http::Response::builder().status(status).body(r#"{"metadata":{},"items":[]}"#.to_owned())
         });
-        Census::new(kube::Client::new(server, "default"), PATIENCE)
+        Census::new(Client::new(server, "default"), PATIENCE)
     }
 
     fn served(number: usize) -> ServedResource {

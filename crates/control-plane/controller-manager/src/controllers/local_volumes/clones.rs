@@ -18,7 +18,7 @@ use isopod_client::{Api, ObjectKey, Store, WorkQueue};
 use isopod_controller_manager_core::local_volumes::{
     DataSource, creates_volume, is_asked, provision, volume_name,
 };
-use isopod_controller_manager_core::meta::{Meta, reference};
+use isopod_controller_manager_core::meta::reference;
 use isopod_controller_manager_core::plan::Event;
 use isopod_local_volume::Client;
 use isopod_local_volume::messages::{CopyOptions, DEFAULT_FREEZE_SECONDS_MAX, Writers};
@@ -201,7 +201,7 @@ fn requested_bytes(claim: &PersistentVolumeClaim) -> Option<u64> {
 }
 
 async fn set_finalizer(
-    api: &kube::Client,
+    api: &isopod_client::Client,
     claim: &PersistentVolumeClaim,
     is_present: bool,
 ) -> Result<(), Failure> {

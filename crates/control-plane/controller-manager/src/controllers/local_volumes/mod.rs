@@ -24,7 +24,7 @@ use isopod_controller_manager_core::local_volumes::{
     DataSource, class, creates_volume, decline, ensure_class, is_asked, provision, reclaim, record_directory,
     volume_name, warn_pods,
 };
-use isopod_controller_manager_core::meta::{Meta, reference};
+use isopod_controller_manager_core::meta::reference;
 use isopod_controller_manager_core::plan::{Event, Plan, Resource, Target};
 use isopod_local_volume::messages::CheckOptions;
 use isopod_local_volume::{Client, Move};

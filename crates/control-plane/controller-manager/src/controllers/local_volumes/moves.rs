@@ -21,7 +21,7 @@ use isopod_api::view::core::{Node, PersistentVolume, Pod};
 use isopod_backoff::Exponential;
 use isopod_client::api_error::{has_code, is_conflict};
 use isopod_client::{Api, Change, Clock, ObjectKey, Store};
-use isopod_controller_manager_core::meta::{Meta, reference};
+use isopod_controller_manager_core::meta::reference;
 use isopod_controller_manager_core::plan::{Event, Plan};
 use isopod_local_volume::messages::{StateOptions, Writers};
 use isopod_local_volume::moves::{Paths, Phase, capacity_bytes, is_fenced, set_fence};

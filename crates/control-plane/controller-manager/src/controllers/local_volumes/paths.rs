@@ -139,7 +139,7 @@ impl Paths {
 
     async fn ask_all(
         &self,
-        api: &kube::Client,
+        api: &isopod_client::Client,
         nodes: &[Arc<Node>],
         path: &ClassPath,
         volume: &str,
@@ -164,7 +164,7 @@ impl Paths {
 
 /// Returns the node's name, and its report.
 async fn ask(
-    api: &kube::Client,
+    api: &isopod_client::Client,
     node: &Node,
     path: &ClassPath,
     volume: &str,

@@ -8,7 +8,7 @@ use isopod_api::error_chain::with_causes;
 use isopod_api::kind::BuiltInKind;
 use isopod_api::view::core::{ConfigMap, Node, Service};
 use isopod_client::api_error::has_code;
-use isopod_client::{Api, ObjectKey};
+use isopod_client::{Api, Client, ObjectKey};
 use isopod_controller_manager_core::plan::ApiError;
 use isopod_controller_manager_core::service_lb::{Assignment, History, Pool, PoolRange, Probes, Step};
 use kube::api::{Patch, PatchParams};
@@ -47,7 +47,7 @@ impl Allocator {
     /// Assigns or frees the addresses of a Service. `all` returns the Services that have or want any.
     pub(super) async fn allocate(
         &self,
-        client: &kube::Client,
+        client: &Client,
         key: &ObjectKey,
         service: Option<&Service>,
         all: &(dyn Fn() -> Vec<Arc<Service>> + Sync),

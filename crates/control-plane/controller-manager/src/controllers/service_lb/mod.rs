@@ -8,7 +8,6 @@ use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Node, Service};
 use isopod_api::view::discovery::EndpointSlice;
 use isopod_client::{Change, ObjectKey, Store, WorkQueue};
-use isopod_controller_manager_core::meta::Meta;
 use isopod_controller_manager_core::plan::Plan;
 use isopod_controller_manager_core::service_lb::{SharingTerms, View, concerns, facts, ports, reconcile};
 use isopod_rules::load_balancer::{addresses, is_local};

@@ -40,7 +40,7 @@ async fn pdb_expected_pods_come_from_the_scale_subresource() {
     })
     .await;
     let pods: kube::Api<k8s_openapi::api::core::v1::Pod> =
-        kube::Api::namespaced(cluster.client.clone(), "default");
+        kube::Api::namespaced(cluster.client.clone().into(), "default");
     pods.evict("scaled-0", &EvictParams::default()).await.unwrap();
 
     let mut replaced = widget;

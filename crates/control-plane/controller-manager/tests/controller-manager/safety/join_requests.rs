@@ -49,7 +49,7 @@ async fn request(cluster: &Cluster, user: &UserInfo, name: &str, pem: &str) {
     let spec = json!({"request": ByteString(pem.into()), "signerName": KUBELET_CLIENT,
         "usages": ["digital signature", "client auth"]});
     let request = serde_json::from_value(json!({"metadata": {"name": name}, "spec": spec})).unwrap();
-    let api = Api::<CertificateSigningRequest>::all(cluster.client_as(user.clone()));
+    let api = Api::<CertificateSigningRequest>::all(cluster.client_as(user.clone()).into());
     api.create(&Default::default(), &request).await.unwrap();
 }
 

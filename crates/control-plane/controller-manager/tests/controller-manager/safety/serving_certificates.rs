@@ -93,7 +93,7 @@ async fn request(cluster: &Cluster, node: &str, pem: &str) {
         "usages": ["digital signature", "server auth"]});
     let request = serde_json::from_value(json!({"metadata": {"name": node}, "spec": spec})).unwrap();
     let client = cluster.client_of(&format!("system:node:{node}"), &["system:nodes", "system:masters"]);
-    Api::<CertificateSigningRequest>::all(client).create(&Default::default(), &request).await.unwrap();
+    Api::<CertificateSigningRequest>::all(client.into()).create(&Default::default(), &request).await.unwrap();
 }
 
 fn is_approved(request: &Value) -> bool {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use kube::Client;
+use isopod_client::Client;
 use kube::client::Body;
 use tokio::sync::Notify;
 use tower::BoxError;

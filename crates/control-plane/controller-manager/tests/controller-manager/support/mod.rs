@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use isopod_api::identity::UserInfo;
 use isopod_apiserver::ApiServer;
+use isopod_client::Client;
 use isopod_client::Informers;
 use isopod_controller_manager::{Clients, Config, run};
+use kube::Api;
 use kube::api::{DynamicObject, ListParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
-use kube::{Api, Client};
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
 
@@ -131,8 +132,8 @@ impl Cluster {
         let resource =
             ApiResource::from_gvk_with_plural(&GroupVersionKind::gvk(group, version, kind), plural);
         match namespace {
-            Some(namespace) => Api::namespaced_with(self.client.clone(), namespace, &resource),
-            None => Api::all_with(self.client.clone(), &resource),
+            Some(namespace) => Api::namespaced_with(self.client.clone().into(), namespace, &resource),
+            None => Api::all_with(self.client.clone().into(), &resource),
         }
     }
 

@@ -64,8 +64,9 @@ pub(super) fn judge_claims<K: BuiltInKind>(
     report: &mut Report<'_>,
     selects: impl Fn(&K) -> bool,
 ) {
-    let is_over =
-        |object: &K| object.meta().is_deleting() || K::KIND_NAME == "Pod" && pod::is_terminal(object.cast());
+    let is_over = |object: &K| {
+        object.meta().is_deleting() || K::KIND_NAME == "Pod" && pod::is_terminal(object.json().view())
+    };
     for object in
         world.objects.all::<K>().filter(|object| object.namespace() == owner.namespace() && !is_over(object))
     {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Container, ContainerStatus, Node, Pod, PodPhase, RestartPolicy, TaintEffect};
-use isopod_api::view::{Amount, Dict, View};
+use isopod_api::view::{QuantityString, StringMap, View};
 use isopod_rules::pod::{condition, is_ready, is_terminal, long_running, phase, sidecars};
 use isopod_rules::{taints, volumes};
 
@@ -215,7 +215,7 @@ fn judge_resize(pod: &Pod, node: &Node, world: &World, report: &mut Report<'_>) 
     if observed != 0 {
         report.status("observedGeneration", observed, pod.metadata().generation());
     }
-    let differs = |wanted: &Dict<Amount>, actual: &Dict<Amount>| {
+    let differs = |wanted: &StringMap<QuantityString>, actual: &StringMap<QuantityString>| {
         let amounts = |name| wanted.entry(name).get().zip(actual.entry(name).get());
         ["cpu", "memory"].into_iter().filter_map(amounts).any(|(wanted, actual)| wanted != actual)
     };

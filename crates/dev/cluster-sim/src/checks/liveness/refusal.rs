@@ -2,7 +2,7 @@
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Container, LimitRange, LimitRangeItem, PodSpec, ResourceQuota};
-use isopod_api::view::{Amount, Dict, View};
+use isopod_api::view::{QuantityString, StringMap, View};
 use isopod_rules::resources;
 
 use super::outlook::containers;
@@ -97,7 +97,8 @@ fn may_violate(container: &Container, range: &LimitRangeItem, ranges: usize) -> 
 
 fn may_exceed(spec: &PodSpec, quota: &ResourceQuota) -> bool {
     quota.spec().hard().keys().any(|key| {
-        let milli = |list: &Dict<Amount>| list.entry(key).get().map(|amount| amount.milli_value());
+        let milli =
+            |list: &StringMap<QuantityString>| list.entry(key).get().map(|amount| amount.milli_value());
         let Some((hard, used)) = milli(quota.spec().hard()).zip(milli(quota.status().used())) else {
             return true;
         };

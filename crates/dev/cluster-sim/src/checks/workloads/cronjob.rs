@@ -3,7 +3,7 @@
 //! Kubernetes promises only about one Job for each time: if the record of a Job is lost and the Job is deleted, it runs
 //! again. So a second Job is a violation while the first one exists, or once `lastScheduleTime` has it.
 
-use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::batch::{ConcurrencyPolicy, CronJob, Job};
 use isopod_rules::cron::Schedule;
 use jiff::Timestamp;

@@ -1,6 +1,6 @@
 //! A DaemonSet runs one pod on each eligible node, or two during a surge, and deletes no good pod without a cause.
 
-use isopod_api::kind::BuiltInKind;
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::apps::{DaemonSet, DaemonSetUpdateStrategyType};
 use isopod_api::view::core::{Node, Pod, TaintEffect};

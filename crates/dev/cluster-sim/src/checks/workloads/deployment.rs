@@ -4,7 +4,7 @@
 //! turns into pods, and `maxUnavailable` against the pods that are really available. Proportional scaling is exempt
 //! from the first, since it spreads a new size over the ReplicaSets one write at a time.
 
-use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::apps::{Deployment, DeploymentStrategyType, ReplicaSet};
 use isopod_api::view::core::{Pod, PodTemplateSpec};
 use isopod_rules::pod::is_terminal;

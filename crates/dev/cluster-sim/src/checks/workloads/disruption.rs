@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{Pod, PodPhase};
 use isopod_api::view::policy::PodDisruptionBudget;

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::batch::Job;
 use isopod_api::view::core::Pod;
 use isopod_api::view::{List, Str, View};

@@ -1,8 +1,8 @@
 //! Reads Jobs and their pods.
 
+use isopod_api::kind::ApiObject;
 use std::collections::BTreeSet;
 
-use isopod_api::kind::BuiltInKind;
 use isopod_api::view::View;
 use isopod_api::view::batch::{CompletionMode, Job, JobCondition, PodFailurePolicyRule};
 use isopod_api::view::core::{Pod, PodPhase};

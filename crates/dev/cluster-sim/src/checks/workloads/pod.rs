@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use isopod_api::Value;
-use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{Container, ContainerStatus, Pod, PodPhase};
 use isopod_rules::pod::{is_sidecar, is_terminal, phase};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use isopod_api::Value;
-use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{Node, Pod, Taint, TaintEffect};
 use isopod_rules::node::is_ready;

@@ -32,14 +32,14 @@ fn judge<O: BuiltInKind>(write: &Write, world: &World) -> Verdict {
     let sight = Sight::new(write, world);
     let pods = sight.all::<Pod>();
     // Both kinds have `replicas` and `template`.
-    let size = |owner: &O| owner.cast::<ReplicaSet>().spec().replicas().unwrap_or(1);
+    let size = |owner: &O| ReplicaSet::of(owner.json()).spec().replicas().unwrap_or(1);
     match (old, new) {
         (None, Some(created)) => sight.justify(|owner: &O| {
             let active = pods.fewest(|pod| owns(owner, pod) && is_active(pod));
             demand(active < size(owner), "replicaset-creates-above-size", || {
                 format!("it has {active} of {} pods", size(owner))
             })?;
-            let template = owner.cast::<ReplicaSet>().spec().template();
+            let template = ReplicaSet::of(owner.json()).spec().template();
             demand(is_instance(created, template), "pod-is-not-of-template", || "its template differs".into())
         }),
         // Pods that were rejected are deleted so that they do not pile up.

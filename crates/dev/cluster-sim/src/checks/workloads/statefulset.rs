@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::apps::{
     ControllerRevision, PodManagementPolicyType, StatefulSet, StatefulSetUpdateStrategyType,

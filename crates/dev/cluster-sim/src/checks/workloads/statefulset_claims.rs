@@ -1,6 +1,6 @@
 //! A StatefulSet's PVCs are owned and deleted only as its retention policy asks.
 
-use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::apps::StatefulSet;
 use isopod_api::view::core::{PersistentVolumeClaim, Pod};
 use isopod_api::view::meta::OwnerReference;

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use isopod_api::Value;
-use isopod_api::kind::{ApiObject, BuiltInKind};
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::Pod;
 use isopod_rules::pod::is_terminal;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use http::request::Parts;
 use http_body_util::{BodyExt as _, Full};
-use isopod_api::shared::{Handover, RequestObject};
+use isopod_api::shared::{RequestObject, SharedQueue};
 use isopod_api::status::Status;
 use isopod_api::{Value, json};
 use isopod_apiserver::net::in_process::Service;
@@ -44,7 +44,7 @@ impl Caller {
         let (mut parts, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
         if !self.is_sharing {
-            parts.extensions.remove::<Handover>();
+            parts.extensions.remove::<SharedQueue>();
         }
         self.stop_if_killed().await;
         // In a task of its own, since a request that is sent does not depend on its sender any more.

@@ -108,7 +108,7 @@ impl Network {
 
 impl Process {
     /// A client with an identity.
-    pub fn client(&self, user: UserInfo) -> kube::Client {
+    pub fn client(&self, user: UserInfo) -> isopod_client::Client {
         let is_manager = matches!(self.component, Component::ControllerManager(_));
         let controller = user.as_service_account().filter(|_| is_manager).map(|(_, name)| name.into());
         // What runs in the process of `isopod server`.

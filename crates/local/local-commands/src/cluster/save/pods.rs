@@ -30,7 +30,7 @@ pub(in crate::cluster) struct SavedPods {
 }
 
 /// The UIDs of the ready pods; none if they cannot be listed.
-pub(super) async fn ready(client: &kube::Client) -> BTreeSet<String> {
+pub(super) async fn ready(client: &isopod_client::Client) -> BTreeSet<String> {
     let pods = list(client).await.unwrap_or_default();
     pods.iter().filter(|pod| is_ready(pod)).map(|pod| pod.metadata().uid().to_owned()).collect()
 }
@@ -39,7 +39,7 @@ impl SavedPods {
     /// Returns when no pod's status is the original's, and those that were ready are ready again or have ended.
     pub(in crate::cluster) async fn wait_for_pods(
         &self,
-        client: kube::Client,
+        client: isopod_client::Client,
         timeout: Duration,
         progress: &Progress,
     ) -> Result<()> {
@@ -92,7 +92,7 @@ impl SavedPods {
     }
 }
 
-async fn list(client: &kube::Client) -> Result<Vec<Pod>> {
+async fn list(client: &isopod_client::Client) -> Result<Vec<Pod>> {
     let list = tokio::time::timeout(REQUEST_TIMEOUT, object(client, "/api/v1/pods")).await??;
     Ok(list["items"].view::<List<Pod>>().as_slice().to_vec())
 }

@@ -39,7 +39,7 @@ impl Identity {
 }
 
 /// isopod's API server has a route for it that needs only the right to get the pod.
-pub(super) async fn fetch(client: &kube::Client, record: &Record) -> Option<Identity> {
+pub(super) async fn fetch(client: &isopod_client::Client, record: &Record) -> Option<Identity> {
     let path = format!("/isopod/namespaces/{}/pods/{}/identity", record.namespace, record.pod);
     let text = client.request_text(http::Request::get(path).body(Vec::new()).ok()?).await.ok()?;
     let identity: Identity = serde_json::from_str(&text).ok()?;

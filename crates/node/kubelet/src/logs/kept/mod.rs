@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::Pod;
-use isopod_client::Clock;
+use isopod_client::{Client, Clock};
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
@@ -92,7 +92,7 @@ impl KeptLogs {
     /// Records a pod that starts, in the background. `exists` tells whether the API still has the pod with a UID.
     pub(crate) fn prepare(
         &self,
-        client: &kube::Client,
+        client: &Client,
         pod: &Pod,
         exists: impl Fn(&str) -> bool + Send + Sync + 'static,
     ) {

@@ -23,7 +23,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{Container, Pod};
-use isopod_client::{Clock, Informer};
+use isopod_client::{Client, Clock, Informer};
 use isopod_cri::v1;
 use isopod_kubelet_core::spec;
 use isopod_plugin_api::UnaryHandler;
@@ -48,7 +48,7 @@ pub(crate) struct Context {
     pub(crate) placement: Arc<Placement>,
     pub(crate) pods: Arc<Pods>,
     pub(crate) config: Arc<Config>,
-    pub(crate) client: kube::Client,
+    pub(crate) client: Client,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) events: Events,
     pub(crate) shutdown: CancellationToken,

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use isopod_api::view::{Amount, Dict};
+use isopod_api::view::{QuantityString, StringMap};
 use isopod_kubelet_core::numa::hints::{Hints, Mask, of_amounts};
 use isopod_plugin_api::device_plugin::{
     DevicePluginOptions, Empty, GET_DEVICE_PLUGIN_OPTIONS, HEALTHY, LIST_AND_WATCH, ListAndWatchResponse,
@@ -275,7 +275,12 @@ impl Devices {
     }
 
     /// Adds extended resources to the node's capacity and allocatable.
-    pub(crate) fn count(&self, capacity: &mut Dict<Amount>, allocatable: &mut Dict<Amount>, now: Timestamp) {
+    pub(crate) fn count(
+        &self,
+        capacity: &mut StringMap<QuantityString>,
+        allocatable: &mut StringMap<QuantityString>,
+        now: Timestamp,
+    ) {
         for (name, resource) in self.resources.lock().iter_mut() {
             if resource.gone.is_some_and(|since| now.duration_since(since) > GRACE) {
                 resource.devices.clear();
@@ -317,7 +322,7 @@ mod tests {
         };
         let list = ListAndWatchResponse { devices: vec![device("a", HEALTHY), device("b", "Unhealthy")] };
         let count = |seconds: i64| {
-            let (mut capacity, mut allocatable) = (Dict::default(), Dict::default());
+            let (mut capacity, mut allocatable) = (StringMap::default(), StringMap::default());
             devices.count(&mut capacity, &mut allocatable, Timestamp::from_second(seconds).unwrap());
             (capacity.entry("x/y").to_string(), allocatable.entry("x/y").to_string())
         };

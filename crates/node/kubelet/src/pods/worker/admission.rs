@@ -22,7 +22,7 @@ impl Worker {
         let kubelet = self.kubelet.clone();
         let known = !self.observed.sandboxes.is_empty() || has_started(&self.pod);
         let terminal = is_terminal(&self.pod);
-        let verdict = if self.memory.removed {
+        let verdict = if self.memory.is_removed() {
             Ok(Vec::new())
         } else if known || terminal || self.pod.metadata().is_deleting() {
             match terminal {

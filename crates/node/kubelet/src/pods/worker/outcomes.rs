@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use isopod_backoff::Exponential;
-use isopod_kubelet_core::memory::Image;
+use isopod_kubelet_core::pod_state::Image;
 use isopod_kubelet_core::{BackOff, ImageFacts, Op};
 use jiff::{SignedDuration, Timestamp};
 use tokio::task::JoinError;
@@ -52,7 +52,9 @@ impl Worker {
             StepResult::Launched(name, result) => self.launched(&name, result, now),
             StepResult::Released(result) => {
                 self.memory.end(&Op::Release);
-                self.memory.released = result.is_ok();
+                if result.is_ok() {
+                    self.memory.note_released();
+                }
             }
             StepResult::Resized(id, resources, result) => self.resized(id, *resources, result, now),
             StepResult::SandboxStopped(id) => {
@@ -72,7 +74,7 @@ impl Worker {
                 self.renew_volumes_at = mounted.renew_at;
                 self.volumes = Arc::new(mounted);
                 self.shared.view.write().volumes = self.volumes.clone();
-                self.memory.prepared = true;
+                self.memory.note_prepared();
             }
             Err(e) => {
                 self.memory.prepare_retry_at = Some(retry_at(&mut self.setup_failures.0, now));

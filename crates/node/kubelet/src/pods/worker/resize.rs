@@ -9,7 +9,7 @@ use std::sync::Arc;
 use isopod_api::release::Gate;
 use isopod_api::release::changes::kubelet::RESIZE_PROGRESS_EVENTS;
 use isopod_api::view::core::{Container, ContainerStatus, Pod, PodStatus, ResourceRequirements};
-use isopod_api::view::{Amount, Dict, View};
+use isopod_api::view::{QuantityString, StringMap, View};
 use isopod_kubelet_core::resize::{self, Allocation, Verdict};
 use isopod_kubelet_core::resize_queue::{self, Entry};
 use isopod_kubelet_core::resources::inherited;
@@ -325,7 +325,7 @@ impl Worker {
             let Some(has) = id.and_then(|id| self.resources.applied.get(id)) else { return };
             let Some(shown) = s.field_mut(ContainerStatus::RESOURCES) else { return };
             // Limits inherited from the pod are shown at the pod level.
-            let limits: Dict<Amount> =
+            let limits: StringMap<QuantityString> =
                 has.limits().iter().filter(|(name, _)| shown.limits().contains_key(name)).collect();
             *shown = has.clone().with_or_omit(ResourceRequirements::LIMITS, limits);
         };

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use isopod_api::identity::UserInfo;
 use isopod_apiserver::ApiServer;
+use isopod_client::Client;
 use isopod_client::{Clock, SystemClock};
 use isopod_cri::v1::{ExecSyncRequest, ExecSyncResponse};
 use isopod_cri::{Error, PodNetwork, PodNetworkRequest, RuntimeService};
@@ -17,8 +18,8 @@ use isopod_pki::tls::{Clients, ServingCertificate};
 use isopod_runtime::Runtime;
 use isopod_runtime::images::{ImportOptions, Registries};
 use k8s_openapi::api::core::v1::{ConfigMap, Node, Pod, Secret, ServiceAccount};
+use kube::Api;
 use kube::api::{DeleteParams, LogParams, PostParams};
-use kube::{Api, Client};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -60,6 +61,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    #[allow(clippy::disallowed_methods, reason = "a setting of the tests")]
     pub async fn start() -> Self {
         let _ = tracing_subscriber::fmt()
             .with_env_filter(std::env::var("TEST_LOG").unwrap_or_else(|_| "error".into()))
@@ -107,7 +109,7 @@ impl Cluster {
 
     async fn account(&self, namespace: &str) {
         // In a full cluster, the controllers create these.
-        let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), namespace);
+        let api: Api<ServiceAccount> = Api::namespaced(self.client.clone().into(), namespace);
         let account: ServiceAccount =
             serde_json::from_value(json!({"metadata": {"name": "default"}})).unwrap();
         api.create(&PostParams::default(), &account).await.unwrap();
@@ -115,7 +117,7 @@ impl Cluster {
             json!({"metadata": {"name": "kube-root-ca.crt"}, "data": {"ca.crt": "PEM"}}),
         )
         .unwrap();
-        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), namespace);
+        let api: Api<ConfigMap> = Api::namespaced(self.client.clone().into(), namespace);
         api.create(&PostParams::default(), &root).await.unwrap();
     }
 
@@ -162,7 +164,7 @@ impl Cluster {
         let task = tokio::spawn(isopod_kubelet::run(config, dependencies, stop.clone()));
         self.kubelet = Some(Running { stop, task, runtime });
         self.eventually("node ready", || async {
-            let nodes: Api<Node> = Api::all(self.client.clone());
+            let nodes: Api<Node> = Api::all(self.client.clone().into());
             let node = nodes.get(NODE).await.map_err(|e| e.to_string())?;
             let conditions = node.status.unwrap_or_default().conditions.unwrap_or_default();
             let ready = conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True");
@@ -180,7 +182,7 @@ impl Cluster {
     }
 
     pub fn pods(&self) -> Api<Pod> {
-        Api::namespaced(self.client.clone(), "default")
+        Api::namespaced(self.client.clone().into(), "default")
     }
 
     /// Creates a pod of the given spec, bound to the node.
@@ -248,14 +250,14 @@ impl Cluster {
     }
 
     pub async fn secret(&self, name: &str, data: Value) {
-        let api: Api<Secret> = Api::namespaced(self.client.clone(), "default");
+        let api: Api<Secret> = Api::namespaced(self.client.clone().into(), "default");
         let object: Secret =
             serde_json::from_value(json!({"metadata": {"name": name}, "stringData": data})).unwrap();
         api.create(&PostParams::default(), &object).await.unwrap();
     }
 
     pub async fn config_map(&self, name: &str, data: Value) {
-        let api: Api<ConfigMap> = Api::namespaced(self.client.clone(), "default");
+        let api: Api<ConfigMap> = Api::namespaced(self.client.clone().into(), "default");
         let object: ConfigMap =
             serde_json::from_value(json!({"metadata": {"name": name}, "data": data})).unwrap();
         if api.get_opt(name).await.unwrap().is_some() {

@@ -8,8 +8,8 @@ use std::path::Path;
 use bzip2::bufread::MultiBzDecoder;
 use lz4_flex::frame::FrameDecoder;
 
-use crate::error::{Context, Error};
 use crate::images::pipeline::{decompress, is_compressed};
+use isopod_shim::error::{Context, Error};
 
 /// The content of an archive; `None` if it is not compressed.
 pub(super) fn decompressed<'a>(file: &'a File, path: &Path) -> Result<Option<Box<dyn Read + 'a>>, Error> {

@@ -8,9 +8,9 @@ use tar::EntryType;
 
 use super::layout::{blob_path, images};
 use super::members::Archive;
-use crate::error::{Context, Error};
 use crate::images::unpack::fuzz::{append, repair_checksums};
 use crate::images::{ImageConfig, ImageStore, parse_reference};
+use isopod_shim::error::{Context, Error};
 
 /// A tar file of up to eight members. One without a name is a blob, whose digest replaces `$N` in later members.
 fn build(input: &mut Input<'_>) -> Vec<u8> {

@@ -9,9 +9,9 @@ use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
 use super::members::{Archive, MEMBERS_MAX, normalise};
-use crate::error::Error;
 use crate::images::config::{Descriptor, Manifest, Platform, check_digest};
 use crate::images::{go_json, parse_reference};
+use isopod_shim::error::Error;
 
 const IMAGE_NAME: &str = "io.containerd.image.name";
 const REFERENCE_NAME: &str = "org.opencontainers.image.ref.name";

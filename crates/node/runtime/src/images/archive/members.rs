@@ -10,8 +10,8 @@ use std::path::Path;
 use isopod_host::reserve::Reserve;
 
 use super::compression::decompressed;
-use crate::error::{Context, Error};
 use crate::images::{DOCUMENT_BYTES_MAX, ImageStore};
+use isopod_shim::error::{Context, Error};
 
 /// Limit on the files in an archive; an image has a few per layer.
 pub(super) const MEMBERS_MAX: usize = 100_000;

@@ -38,7 +38,7 @@ use super::layers::Keep;
 use super::registry::ResolvedImage;
 use super::{DOCUMENT_BYTES_MAX, ImageConfig, ImageStore};
 use crate::client::blocking;
-use crate::error::Error;
+use isopod_shim::error::Error;
 
 /// The path of these requests on the kubelet's port.
 const PREFIX: &str = "/isopod/images/";

@@ -10,11 +10,11 @@ use isopod_cri::Reference;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::error::{Context, Error};
 use crate::images::ImageStore;
 use crate::images::config::Manifest;
 use crate::images::index::{ORIGINS, write_atomically};
 use crate::images::registry::{INDEXES_MAX, ResolvedImage};
+use isopod_shim::error::{Context, Error};
 
 /// Credential providers bring a new token all the time, and an index changes with each of its platforms.
 const ENTRIES_MAX: usize = 16;

@@ -7,7 +7,7 @@ use http::header::{HeaderMap, WWW_AUTHENTICATE};
 use isopod_cri::v1::AuthConfig;
 use isopod_http_connection::client::{Url, UrlError};
 
-use crate::error::Error;
+use isopod_shim::error::Error;
 
 /// Docker's placeholder username for an identity token that is sent as a password.
 pub(super) const TOKEN_USER: &str = "<token>";

@@ -11,8 +11,8 @@ use isopod_http_connection::client::{Response, is_gzipped};
 
 use super::host::Host;
 use super::{Failure, Failures, Kind, PartialBlob, Registry, retry};
-use crate::error::Error;
 use crate::images::config::Descriptor;
+use isopod_shim::error::Error;
 
 /// Limit on the transfers of one blob from one host; each may make progress and be interrupted again.
 const TRANSFERS_MAX: u32 = 100;

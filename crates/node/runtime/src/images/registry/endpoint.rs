@@ -10,8 +10,8 @@ use isopod_cri::Reference;
 use rustls::ClientConfig;
 
 use super::{Credentials, Proxies};
-use crate::error::Error;
 use crate::images::Peers;
+use isopod_shim::error::Error;
 
 /// A registry or mirror host.
 #[derive(Debug, Clone)]

@@ -34,7 +34,7 @@ pub(super) use partial::{Follower, PartialBlob};
 
 use super::config::{Manifest, check_digest};
 use super::peers::Access;
-use crate::error::Error;
+use isopod_shim::error::Error;
 
 /// Limit on the nesting of image indexes.
 pub(super) const INDEXES_MAX: usize = 3;

@@ -14,10 +14,10 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::client::blocking;
-use crate::error::{Context, Error};
 use crate::images::background;
 use crate::images::digest::{DigestReader, Hasher};
 use crate::images::progress::Received;
+use isopod_shim::error::{Context, Error};
 
 /// A download holds two batches. Each takes a new thread, which costs little beside hashing this much.
 const BATCH_BYTES: usize = 1 << 20;

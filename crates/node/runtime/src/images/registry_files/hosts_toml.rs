@@ -8,8 +8,8 @@ use serde::Deserialize;
 use toml::{Table, Value};
 
 use super::{clean, read, read_identity, read_pem, within};
-use crate::error::{Context, Error};
 use crate::images::Endpoint;
+use isopod_shim::error::{Context, Error};
 
 /// The configuration of one host.
 #[derive(Deserialize, Default)]

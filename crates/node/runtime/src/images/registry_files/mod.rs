@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use isopod_cri::Reference;
 
 use super::Endpoint;
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 /// Larger than any real configuration file or certificate. Guards against a wrong path such as /dev/zero.
 const BYTES_MAX: u64 = 4 << 20;

@@ -11,8 +11,8 @@ use regex::Regex;
 use serde::Deserialize;
 
 use super::{clean, read_identity, read_pem, within};
-use crate::error::Error;
 use crate::images::{Credentials, Endpoint};
+use isopod_shim::error::Error;
 
 /// The entry for registries that have none of their own.
 const ANY: &str = "*";

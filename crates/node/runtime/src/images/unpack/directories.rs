@@ -4,6 +4,7 @@
 //! the owner and mode of the uppermost one. The lower layers may not be installed yet, so that is put off until the layer
 //! is committed, or until an entry changes something that exists.
 
+use isopod_dir_tree::open_confined;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -11,15 +12,15 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
-use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat2, readlinkat};
+use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, readlinkat};
 use nix::sys::stat::{Mode, fchmod, fstatat, futimens, mkdirat};
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, fchown};
 
 use super::names::clear;
 use crate::copies::copy_metadata;
-use crate::error::{Context, Error};
 use crate::images::lower::PendingLower;
+use isopod_shim::error::{Context, Error};
 
 /// Limit on the symlinks followed for one directory, as in Linux, since they may form a loop.
 const LINKS_MAX: u32 = 40;
@@ -170,7 +171,7 @@ impl Directories {
         let how = OpenHow::new()
             .flags(OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC)
             .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-        openat2(self.root.as_fd(), path, how)
+        open_confined(self.root.as_fd(), path, how)
     }
 
     /// Clears the cached directory after a removal, which may have hit it or a symlink to it.

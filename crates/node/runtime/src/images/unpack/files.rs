@@ -10,9 +10,9 @@ use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 use std::thread::Scope;
 
 use super::meta::{Meta, own, set_times};
-use crate::error::{Context, Error};
 use crate::images::background::{self, Thread};
 use crate::images::durable::start_writeback;
+use isopod_shim::error::{Context, Error};
 
 /// The largest file whose content waits in memory.
 pub(super) const SMALL_BYTES_MAX: u64 = 32 << 10;

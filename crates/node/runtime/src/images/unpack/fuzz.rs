@@ -14,11 +14,11 @@ use super::header::{BLOCK_BYTES, Kind};
 use super::meta::Meta;
 use super::reader::Reader;
 use super::{clean, unpack_entries};
-use crate::error::Error;
 use crate::images::Usage;
 use crate::images::lower::LowerLayers;
 use crate::images::pipeline::decompress;
 use crate::layer_format::LayerFormat;
+use isopod_shim::error::Error;
 
 /// Limit on what is decompressed or unpacked, to keep the targets fast.
 const BYTES_MAX: u64 = 1 << 16;

@@ -10,8 +10,8 @@ use nix::unistd::{Gid, Uid, fchownat};
 
 use super::header::Header;
 use crate::attributes;
-use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
+use isopod_shim::error::{Context, Error};
 
 /// Owner, mode and time of an entry, checked.
 pub(super) struct Meta {

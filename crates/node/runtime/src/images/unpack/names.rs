@@ -10,8 +10,8 @@ use nix::libc;
 use nix::sys::stat::Mode;
 use nix::unistd::{UnlinkatFlags, unlinkat};
 
-use crate::error::{Context, Error};
 use crate::layer_format::LayerFormat;
+use isopod_shim::error::{Context, Error};
 
 /// What follows `.wh.` in the mark of an opaque directory.
 pub(super) const OPAQUE_MARK: &[u8] = b".wh..opq";

@@ -8,7 +8,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 
 use super::files::WriteBehind;
 use super::header::{self, BLOCK_BYTES, Block, Header, Kind, Records};
-use crate::error::{Context, Error};
+use isopod_shim::error::{Context, Error};
 
 /// Limit on the headers of one entry, since long names, PAX records and sparse maps are read into memory.
 const HEADERS_BYTES_MAX: u64 = 1 << 20;

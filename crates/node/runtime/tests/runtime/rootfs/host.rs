@@ -21,6 +21,7 @@ pub(crate) enum Cgroups {
 }
 
 /// Runs the calling test again in a new mount namespace, and `test` there.
+#[allow(clippy::disallowed_methods, reason = "a setting of the tests")]
 pub(crate) fn run(cgroups: Cgroups, test: impl Future<Output = ()>) {
     let own = fs::read_link("/proc/self/ns/mnt").unwrap();
     let Some(outer) = std::env::var_os(OUTER) else {

@@ -24,9 +24,9 @@ const PASSPHRASE: &str = "correct horse battery";
 const KEPT: Retention = Retention { last: 2, daily: 0, weekly: 0, monthly: 0 };
 
 /// A copy of the bucket's objects, which is quicker to examine.
-struct Memory(Mutex<Objects>);
+struct BucketCopy(Mutex<Objects>);
 
-impl Store for Memory {
+impl Store for BucketCopy {
     fn location(&self) -> String {
         "memory".to_owned()
     }
@@ -148,7 +148,7 @@ fn cheapen_key(objects: &mut Objects) {
 /// Runs `command` on a bucket with the backups 1 to 3, of which the retention keeps two. A stale listing lacks backup 3,
 /// and has backup 0 and its data. If the command succeeds, `kept` are there.
 fn exhaust(access: Access, kept: &[&str], command: fn(&mut Repository) -> Result<(), Error>) {
-    let memory = Arc::new(Memory(Mutex::default()));
+    let memory = Arc::new(BucketCopy(Mutex::default()));
     drop(open(memory.clone(), Access::Create).unwrap());
     cheapen_key(&mut memory.0.lock());
     let mut repository = open(memory.clone(), Access::Exclusive).unwrap();
@@ -204,7 +204,7 @@ fn exhaust(access: Access, kept: &[&str], command: fn(&mut Repository) -> Result
         if !examined.insert((Vec::from_iter(objects.keys().cloned()), result.is_ok())) {
             return;
         }
-        let memory = Arc::new(Memory(objects.into()));
+        let memory = Arc::new(BucketCopy(objects.into()));
         let next_run = || -> Result<(), Error> {
             let repository = open(memory.clone(), Access::Read)?;
             let backups = repository.backups()?;

@@ -10,9 +10,9 @@ use std::{fs, io};
 use anyhow::{Context, Result};
 use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::core::{Namespace, Secret};
-use isopod_api::view::{Base64, Dict, View};
-use isopod_client::Api;
+use isopod_api::view::{Base64, StringMap, View};
 use isopod_client::api_error::has_code;
+use isopod_client::{Api, Client};
 use isopod_local_volume::backups::NAMESPACE;
 use isopod_snapshot_commands::restored::{BACKUP_SCHEDULE, RESTORE_MARK};
 use jiff::Timestamp;
@@ -26,7 +26,7 @@ const SECRET: &str = "isopod-backup-schedules";
 /// By name.
 pub(in crate::backup) type Schedules = BTreeMap<String, Schedule>;
 
-fn secrets(api: &kube::Client) -> Api<Secret> {
+fn secrets(api: &Client) -> Api<Secret> {
     Api::namespaced(api.clone(), NAMESPACE)
 }
 
@@ -40,7 +40,7 @@ fn parse(secret: &Secret) -> Result<Schedules> {
     })
 }
 
-pub(in crate::backup) async fn read(api: &kube::Client) -> Result<Schedules> {
+pub(in crate::backup) async fn read(api: &Client) -> Result<Schedules> {
     parse(
         &secrets(api).get_opt(SECRET).await.context("failed to get the backup schedule")?.unwrap_or_default(),
     )
@@ -52,14 +52,14 @@ pub(in crate::backup) fn main_one(schedules: &Schedules) -> Option<&Schedule> {
 }
 
 /// Changes the schedules, and returns them. The Secret stays without any, which tells their removal from their loss.
-pub(super) async fn edit(api: &kube::Client, change: &(dyn Fn(&mut Schedules) + Sync)) -> Result<Schedules> {
+pub(super) async fn edit(api: &Client, change: &(dyn Fn(&mut Schedules) + Sync)) -> Result<Schedules> {
     let mut tries = 0;
     loop {
         let mut secret =
             secrets(api).get_opt(SECRET).await?.unwrap_or_else(|| Secret::named(NAMESPACE, SECRET));
         let mut schedules = parse(&secret)?;
         change(&mut schedules);
-        let mut data = Dict::<Base64>::default();
+        let mut data = StringMap::<Base64>::default();
         for (name, schedule) in &schedules {
             data.insert(name, serde_json::to_vec(schedule)?.as_slice());
         }
@@ -148,7 +148,7 @@ fn merge(
 
 /// Returns the schedules, once they have what the server's files add; `None` if the cluster never had one.
 pub(super) async fn synchronize(
-    api: &kube::Client,
+    api: &Client,
     node: &str,
     data_dir: &Path,
     started: Timestamp,

@@ -2,6 +2,7 @@
 //!
 //! A server claims a backup in the cluster's record, so that only one makes it. Without a schedule, a single server
 //! only waits for the SIGHUP with which the command announces one.
+#![allow(clippy::disallowed_types, reason = "runs programs for a command, not for a component")]
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -31,14 +32,14 @@ const PERIOD: Duration = Duration::from_secs(60);
 const QUIET_RETRY: Duration = Duration::from_secs(2);
 
 struct Task {
-    api: kube::Client,
+    api: isopod_client::Client,
     node: String,
     data_dir: PathBuf,
     started: Timestamp,
 }
 
 /// Makes backups when they are due. It never returns, and dropping it ends a backup that is running.
-pub fn run(api: kube::Client, node: String, data_dir: PathBuf) -> BoxFuture<'static, ()> {
+pub fn run(api: isopod_client::Client, node: String, data_dir: PathBuf) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let has_files = [BACKUP_SCHEDULE, RESTORE_MARK].iter().any(|name| data_dir.join(name).exists());
         let (mut hang_ups, mut pause) =

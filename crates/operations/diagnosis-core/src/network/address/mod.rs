@@ -11,7 +11,7 @@ use std::net::IpAddr;
 use isopod_api::view::View;
 use isopod_api::view::core::{Event, Pod, Service};
 
-use crate::network::cluster::{Cluster, items, subject_of, text};
+use crate::network::cluster::{Cluster, subject_of};
 use crate::network::service::Client;
 use crate::{Resource, Step};
 
@@ -60,7 +60,7 @@ pub(super) fn of_request<'f>(
     let nodes = || port_not_exposed::nodes_at(cluster, request.addresses.as_ref().map_or(&[], Vec::as_slice));
     for service in services.into_iter().filter(|service| !is_of_ingress(service)) {
         let (spec, subject) = (service.spec(), subject_of(&Resource::SERVICES, service));
-        let external = items(&spec.json()["externalIPs"]).iter().map(|ip| text(ip).to_owned());
+        let external = spec.external_ips().iter().map(str::to_owned);
         let is_external = external
             .chain(load_balancer_addresses(service))
             .any(|address| ips.contains(&address) || address == request.host)

@@ -10,10 +10,9 @@ pub(super) mod public;
 
 use std::net::IpAddr;
 
-use isopod_api::view::View;
 use isopod_api::view::core::{ConfigMap, Namespace, Pod, Service};
 
-use crate::network::cluster::{Cluster, items, subject_of, text};
+use crate::network::cluster::{Cluster, subject_of};
 use crate::{Resource, Step};
 
 use super::host::below_svc;
@@ -135,8 +134,7 @@ fn of_address<'f>(cluster: &Cluster<'f>, ip: IpAddr) -> Result<Destination<'f>, 
     );
     let unchecked = |why| vec![Step::unchecked(None, &format!("whose address {ip} is"), &why)];
     let has = |service: &&Service| {
-        service.spec().cluster_ip() == address
-            || items(&service.spec().json()["clusterIPs"]).iter().any(|ip| text(ip) == address)
+        service.spec().cluster_ip() == address || service.spec().cluster_ips().contains(&address)
     };
     if let Some(service) = services.map_err(unchecked)?.into_iter().find(has) {
         return Ok(Destination::Service(service));
@@ -145,7 +143,7 @@ fn of_address<'f>(cluster: &Cluster<'f>, ip: IpAddr) -> Result<Destination<'f>, 
         !pod.spec().host_network()
             && !isopod_rules::pod::is_terminal(pod)
             && (pod.status().pod_ip() == address
-                || items(&pod.status().json()["podIPs"]).iter().any(|ip| text(&ip["ip"]) == address))
+                || pod.status().pod_ips().iter().any(|ip| ip.ip() == address))
     };
     Ok(pods.map_err(unchecked)?.into_iter().find(has).map_or(Destination::Address(ip), Destination::Pod))
 }

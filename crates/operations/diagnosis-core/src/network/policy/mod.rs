@@ -225,7 +225,7 @@ pub(super) fn from_unmasked(cluster: &Cluster<'_>, target: &Target<'_>) -> Vec<S
             cluster.facts.list::<NetworkPolicy>(&Resource::NETWORK_POLICIES, Some(&denied.namespace)).ok()?;
         let has_addresses = policies.iter().any(|policy| {
             denied.names.iter().any(|name| name == policy.metadata().name())
-                && policy.spec().json()["ingress"].to_string().contains("ipBlock")
+                && policy.spec().ingress().json().to_string().contains("ipBlock")
         });
         (!has_addresses).then_some(denied)
     };

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use isopod_api::view::View;
 use isopod_api::view::core::{Node, Pod, Service};
 
 use crate::network::cluster::Cluster;
@@ -60,8 +59,7 @@ fn check(cluster: &Cluster<'_>, targets: &[Target<'_>]) -> Result<Option<Step>, 
         let mut addresses = Vec::new();
         let mut denied = None;
         for node in nodes {
-            let internal =
-                node.status().addresses().iter().filter(|address| address.json()["type"] == "InternalIP");
+            let internal = node.status().addresses().iter().filter(|address| address.type_() == "InternalIP");
             let Some(ip) = internal
                 .filter_map(|address| address.address().parse::<IpAddr>().ok())
                 .find(|ip| ip.is_ipv4() == to.ip.is_ipv4())
@@ -111,7 +109,7 @@ fn exposing<'f>(cluster: &Cluster<'f>, pod: &Pod) -> Result<Option<&'f str>, Unk
     let services = cluster.facts.list::<Service>(&Resource::SERVICES, Some(pod.metadata().namespace()))?;
     let found = services.into_iter().find(|service| {
         let spec = service.spec();
-        matches!(spec.json()["type"].as_str(), Some("NodePort" | "LoadBalancer"))
+        matches!(spec.type_().text(), "NodePort" | "LoadBalancer")
             && !spec.selector().is_empty()
             && spec.selector().iter().all(|(key, value)| pod.metadata().labels().get(key) == Some(value))
     });

@@ -1,12 +1,16 @@
 //! A Gateway or a route is not accepted. The conditions that its controller has set are the evidence.
 
+use super::gateway_api::namespace_of;
 use isopod_api::Value;
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::List;
+use isopod_api::view::gateway::{Gateway, ParentReference, Route};
+use isopod_api::view::meta::Condition;
+use isopod_api::view::{AnyObject, View};
 use isopod_ingress_core::{Backend, ClusterObjects, Item, Kind, PortName};
 
 use super::gateway_api::{CLASSES, GATEWAYS, ROUTES, certificates};
 use super::{gateway_missing, gateway_not_accepted, grant_missing, notes, route_not_accepted, table};
-use crate::network::cluster::{Cluster, items, text};
+use crate::network::cluster::Cluster;
 use crate::network::service::Client;
 use crate::{Cause, Resource, Step, Subject};
 
@@ -22,18 +26,22 @@ pub(super) fn follow<'f>(cluster: &Cluster<'f>, resource: &Resource, object: &'f
     if !ROUTES.contains(resource) {
         return Vec::new();
     }
-    let mut steps: Vec<Step> = items(&object["spec"]["parentRefs"])
+    let route = Route::of(object);
+    let mut steps: Vec<Step> = route
+        .spec()
+        .parent_refs()
         .iter()
         .filter_map(|parent| {
             gateway_missing::check(cluster, &subject, parent)
                 .or_else(|| class_of_parent(cluster, &subject, parent))
         })
         .collect();
-    let parents = items(&object["status"]["parents"]);
-    let conditions =
-        parents.iter().flat_map(|parent| failed(object, parent).map(move |condition| (parent, condition)));
+    let parents = route.status().parents();
+    let conditions = parents
+        .iter()
+        .flat_map(|parent| failed(object, parent.conditions()).map(move |condition| (parent, condition)));
     steps.extend(conditions.filter_map(|(parent, condition)| {
-        route_not_accepted::check(cluster, &subject, &parent["parentRef"], condition)
+        route_not_accepted::check(cluster, &subject, parent.parent_ref(), condition)
             .or_else(|| grant_missing::check(cluster, &subject, object, condition))
     }));
     if steps.is_empty() {
@@ -44,21 +52,20 @@ pub(super) fn follow<'f>(cluster: &Cluster<'f>, resource: &Resource, object: &'f
         });
     }
     let is_ours =
-        parents.iter().any(|parent| parent["controllerName"] == isopod_ingress_core::GATEWAY_CONTROLLER);
-    if is_ours && subject.kind == "HTTPRoute" && has_no_backend(object) {
+        parents.iter().any(|parent| parent.controller_name() == isopod_ingress_core::GATEWAY_CONTROLLER);
+    if is_ours && subject.kind == "HTTPRoute" && has_no_backend(route) {
         let message =
             format!("{subject} has no backend with a weight above 0, so its requests get status 500");
         let step = Step::problem(NO_BACKEND, subject.clone(), message);
         steps.push(step.with_hint("add a Service to backendRefs, or raise a weight"));
     }
-    for reference in items(&object["spec"]["rules"]).iter().flat_map(|rule| items(&rule["backendRefs"])) {
-        let port = reference["port"].as_u64().and_then(|port| u16::try_from(port).ok());
-        let is_used =
-            ["", "Service"].contains(&text(&reference["kind"])) && reference["weight"].as_i64() != Some(0);
+    for reference in route.spec().rules().iter().flat_map(|rule| rule.backend_refs()) {
+        let port = reference.port().and_then(|port| u16::try_from(port).ok());
+        let is_used = ["", "Service"].contains(&reference.kind()) && reference.weight() != Some(0);
         let Some(port) = port.filter(|_| is_used) else { continue };
         let backend = Backend::new(
-            reference["namespace"].as_str().unwrap_or(&subject.namespace),
-            text(&reference["name"]),
+            namespace_of(reference.as_object_reference(), &subject.namespace),
+            reference.name(),
             PortName::Number(port),
         );
         steps.extend(super::backend(
@@ -72,18 +79,18 @@ pub(super) fn follow<'f>(cluster: &Cluster<'f>, resource: &Resource, object: &'f
 }
 
 /// Whether no rule forwards or redirects. A single such rule may block a path on purpose.
-fn has_no_backend(route: &Value) -> bool {
-    items(&route["spec"]["rules"]).iter().all(|rule| {
-        items(&rule["backendRefs"]).iter().all(|backend| backend["weight"] == 0)
-            && items(&rule["filters"]).iter().all(|filter| filter["type"] != "RequestRedirect")
+fn has_no_backend(route: &Route) -> bool {
+    route.spec().rules().iter().all(|rule| {
+        rule.backend_refs().iter().all(|backend| backend.weight() == Some(0))
+            && rule.filters().iter().all(|filter| filter.type_() != "RequestRedirect")
     })
 }
 
 /// No controller writes the status of a route whose Gateway has an unknown class.
-fn class_of_parent(cluster: &Cluster<'_>, route: &Subject, parent: &Value) -> Option<Step> {
-    let namespace = parent["namespace"].as_str().unwrap_or(&route.namespace);
-    let subject = GATEWAYS.subject(namespace, parent["name"].as_str()?);
-    let is_gateway = parent["kind"].as_str().is_none_or(|kind| kind == GATEWAYS.kind);
+fn class_of_parent(cluster: &Cluster<'_>, route: &Subject, parent: &ParentReference) -> Option<Step> {
+    let namespace = namespace_of(parent.as_object_reference(), &route.namespace);
+    let subject = GATEWAYS.subject(namespace, parent.name());
+    let is_gateway = parent.kind().is_empty() || parent.kind() == GATEWAYS.kind;
     gateway_not_accepted::of_class(
         cluster,
         &subject,
@@ -92,12 +99,10 @@ fn class_of_parent(cluster: &Cluster<'_>, route: &Subject, parent: &Value) -> Op
 }
 
 /// The conditions that are false for the object's current generation.
-fn failed<'v>(object: &'v Value, status: &'v Value) -> impl Iterator<Item = &'v Value> {
-    items(&status["conditions"]).iter().filter(|condition| {
-        condition["status"] == "False"
-            && condition["observedGeneration"]
-                .as_i64()
-                .is_none_or(|seen| seen >= object.metadata().generation())
+fn failed<'v>(object: &'v Value, conditions: &'v List<Condition>) -> impl Iterator<Item = &'v Condition> {
+    conditions.iter().filter(|condition| {
+        let seen = condition.field(Condition::OBSERVED_GENERATION).get();
+        condition.status() == "False" && seen.is_none_or(|seen| seen >= object.metadata().generation())
     })
 }
 
@@ -105,9 +110,11 @@ fn gateway(cluster: &Cluster<'_>, subject: &Subject, object: &Value) -> Vec<Step
     if let Some(step) = gateway_not_accepted::of_class(cluster, subject, object) {
         return vec![step];
     }
-    let statuses = [&object["status"]].into_iter().chain(items(&object["status"]["listeners"]));
-    let mut steps: Vec<Step> = statuses
-        .flat_map(|status| failed(object, status))
+    let status = Gateway::of(object).status();
+    let conditions =
+        [status.conditions()].into_iter().chain(status.listeners().iter().map(|it| it.conditions()));
+    let mut steps: Vec<Step> = conditions
+        .flat_map(|conditions| failed(object, conditions))
         .filter_map(|condition| {
             grant_missing::check(cluster, subject, object, condition)
                 .or_else(|| gateway_not_accepted::check(subject, condition))
@@ -116,7 +123,7 @@ fn gateway(cluster: &Cluster<'_>, subject: &Subject, object: &Value) -> Vec<Step
     if steps.is_empty() {
         steps.push(Step::ok(subject.clone(), format!("{subject} has no refused listener")));
     }
-    let classes = cluster.facts.list::<CustomObject>(&CLASSES, None).unwrap_or_default();
+    let classes = cluster.facts.list::<AnyObject>(&CLASSES, None).unwrap_or_default();
     let objects = ClusterObjects {
         gateway_classes: classes.iter().map(|class| Item::of(class.json())).collect(),
         gateways: vec![Item::of(object)],

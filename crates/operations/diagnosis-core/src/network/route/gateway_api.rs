@@ -1,9 +1,9 @@
 //! The resources of the Gateway API, and what a Gateway refers to.
 
 use isopod_api::Value;
+use isopod_api::view::gateway::{Gateway, ObjectReference};
 
 use crate::Resource;
-use crate::network::cluster::{items, text};
 
 const GROUP: &str = "gateway.networking.k8s.io";
 pub(super) const CLASSES: Resource = Resource::cluster(GROUP, "v1", "GatewayClass", "gatewayclasses");
@@ -15,20 +15,21 @@ pub(super) const HTTP_ROUTES: Resource = Resource::namespaced(GROUP, "v1", "HTTP
 pub(super) const ROUTES: [Resource; 2] =
     [HTTP_ROUTES, Resource::namespaced(GROUP, "v1", "GRPCRoute", "grpcroutes")];
 
+/// The namespace of what an object in the namespace `own` refers to.
+pub(super) fn namespace_of<'a>(reference: &'a ObjectReference, own: &'a str) -> &'a str {
+    if reference.namespace().is_empty() { own } else { reference.namespace() }
+}
+
 /// The Secrets of a Gateway's listeners, each with the listener's host.
 pub(super) fn certificates(gateway: &Value) -> impl Iterator<Item = ((&str, &str), Option<&str>)> {
-    items(&gateway["spec"]["listeners"]).iter().flat_map(move |listener| {
-        items(&listener["tls"]["certificateRefs"])
-            .iter()
-            .filter(|secret| ["", "Secret"].contains(&text(&secret["kind"])))
-            .map(move |secret| {
+    gateway.view::<Gateway>().spec().listeners().iter().flat_map(move |listener| {
+        listener.tls().certificate_refs().iter().filter(|secret| ["", "Secret"].contains(&secret.kind())).map(
+            move |secret| {
                 (
-                    (
-                        secret["namespace"].as_str().unwrap_or(gateway.metadata().namespace()),
-                        text(&secret["name"]),
-                    ),
-                    listener["hostname"].as_str(),
+                    (namespace_of(secret, gateway.metadata().namespace()), secret.name()),
+                    Some(listener.hostname()).filter(|host| !host.is_empty()),
                 )
-            })
+            },
+        )
     })
 }

@@ -1,17 +1,18 @@
 //! A route names a Gateway that does not exist.
 
-use isopod_api::Value;
+use super::gateway_api::namespace_of;
+use isopod_api::view::gateway::ParentReference;
 
 use super::gateway_api::GATEWAYS;
 use crate::nearest::nearest;
-use crate::network::cluster::{Cluster, text};
+use crate::network::cluster::Cluster;
 use crate::{Cause, Step, Subject};
 
 const CAUSE: Cause = Cause::GatewayMissing;
 
-pub(super) fn check(cluster: &Cluster<'_>, route: &Subject, parent: &Value) -> Option<Step> {
-    let (namespace, name) = (parent["namespace"].as_str().unwrap_or(&route.namespace), text(&parent["name"]));
-    if !["", "Gateway"].contains(&text(&parent["kind"])) {
+pub(super) fn check(cluster: &Cluster<'_>, route: &Subject, parent: &ParentReference) -> Option<Step> {
+    let (namespace, name) = (namespace_of(parent.as_object_reference(), &route.namespace), parent.name());
+    if !["", "Gateway"].contains(&parent.kind()) {
         return None;
     }
     let names =

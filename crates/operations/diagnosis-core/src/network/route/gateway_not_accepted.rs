@@ -1,15 +1,17 @@
 //! A Gateway's class does not exist, or its controller refuses it or a listener.
 
 use isopod_api::Value;
+use isopod_api::view::gateway::Gateway;
+use isopod_api::view::meta::Condition;
 
 use super::gateway_api::CLASSES;
-use crate::network::cluster::{Cluster, joined, text};
+use crate::network::cluster::{Cluster, joined};
 use crate::{Cause, Step, Subject};
 
 const CAUSE: Cause = Cause::GatewayNotAccepted;
 
 pub(super) fn of_class(cluster: &Cluster<'_>, subject: &Subject, gateway: &Value) -> Option<Step> {
-    let class = text(&gateway["spec"]["gatewayClassName"]);
+    let class = gateway.view::<Gateway>().spec().gateway_class_name();
     let names = cluster.facts.names(&CLASSES, None).ok().filter(|names| !names.contains(&class))?;
     Some(
         Step::problem(CAUSE, subject.clone(), format!("GatewayClass {class} does not exist"))
@@ -18,9 +20,9 @@ pub(super) fn of_class(cluster: &Cluster<'_>, subject: &Subject, gateway: &Value
 }
 
 /// Reads a condition that is false.
-pub(super) fn check(subject: &Subject, condition: &Value) -> Option<Step> {
-    (condition["type"] == "Accepted").then(|| {
-        let message = format!("{}: {}", text(&condition["reason"]), text(&condition["message"]));
+pub(super) fn check(subject: &Subject, condition: &Condition) -> Option<Step> {
+    (condition.type_() == "Accepted").then(|| {
+        let message = format!("{}: {}", condition.reason(), condition.message());
         Step::problem(CAUSE, subject.clone(), message)
             .with_hint("`kubectl describe gateway` shows the conditions of each listener")
     })

@@ -2,10 +2,12 @@
 
 use isopod_api::Value;
 use isopod_api::view::core::Service;
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::gateway::{BackendRef, ReferenceGrant, Route};
+use isopod_api::view::meta::Condition;
+use isopod_api::view::{AnyObject, View};
 use isopod_rules::messages::ingress::NO_GRANT;
 
-use crate::network::cluster::{Cluster, items, text};
+use crate::network::cluster::Cluster;
 use crate::{Cause, Fix, Resource, Step, Subject};
 
 const CAUSE: Cause = Cause::ReferenceGrantMissing;
@@ -15,21 +17,21 @@ pub(super) fn check(
     cluster: &Cluster<'_>,
     subject: &Subject,
     object: &Value,
-    condition: &Value,
+    condition: &Condition,
 ) -> Option<Step> {
-    if condition["reason"] != "RefNotPermitted" {
+    if condition.reason() != "RefNotPermitted" {
         return None;
     }
-    let refusal = text(&condition["message"]);
+    let refusal = condition.message();
     let message = format!("a reference to another namespace is not allowed: {refusal}");
-    let backends = items(&object["spec"]["rules"]).iter().flat_map(|rule| items(&rule["backendRefs"]));
-    let refused: Vec<&Value> = backends
+    let backends = Route::of(object).spec().rules().iter().flat_map(|rule| rule.backend_refs());
+    let refused: Vec<&BackendRef> = backends
         .filter(|backend| {
-            let (namespace, name) = (text(&backend["namespace"]), text(&backend["name"]));
+            let (namespace, name) = (backend.namespace(), backend.name());
             NO_GRANT.read(refusal) == Some([namespace, "Service", name])
         })
         .collect();
-    if !refused.is_empty() && refused.iter().all(|backend| backend["weight"] == 0) {
+    if !refused.is_empty() && refused.iter().all(|backend| backend.weight() == Some(0)) {
         // The condition names one reference, so others may be refused too.
         let message = format!(
             "{message}; that backend has weight 0, and the ReferenceGrants of the other backends are not checked"
@@ -38,7 +40,7 @@ pub(super) fn check(
     }
     let step = Step::problem(CAUSE, subject.clone(), message);
     let is_absent = refused.first().is_some_and(|backend| {
-        let (namespace, name) = (text(&backend["namespace"]), text(&backend["name"]));
+        let (namespace, name) = (backend.namespace(), backend.name());
         matches!(cluster.facts.get::<Service>(&Resource::SERVICES, namespace, name), Ok(None))
     });
     if is_absent {
@@ -55,23 +57,27 @@ pub(super) fn check(
 /// the subject's.
 fn grants(cluster: &Cluster<'_>, subject: &Subject, object: &Value, message: &str) -> Vec<Fix> {
     let Some(named) = NO_GRANT.read(message) else { return Vec::new() };
-    let backends = items(&object["spec"]["rules"])
+    let backends = Route::of(object)
+        .spec()
+        .rules()
         .iter()
-        .flat_map(|rule| items(&rule["backendRefs"]))
-        .filter(|backend| backend["weight"] != 0);
-    let services = backends.map(|backend| [text(&backend["namespace"]), "Service", text(&backend["name"])]);
+        .flat_map(|rule| rule.backend_refs())
+        .filter(|backend| backend.weight() != Some(0));
+    let services = backends.map(|backend| [backend.namespace(), "Service", backend.name()]);
     let secrets =
         super::gateway_api::certificates(object).map(|((namespace, name), _)| [namespace, "Secret", name]);
     let is_closed = |namespace: &str| {
-        let admits = |grant: &&CustomObject| {
-            items(&grant.json()["spec"]["from"])
+        let admits = |grant: &&AnyObject| {
+            ReferenceGrant::of(grant.json())
+                .spec()
+                .from()
                 .iter()
-                .any(|from| from["namespace"] == subject.namespace.as_str())
+                .any(|from| from.namespace() == subject.namespace.as_str())
         };
         !["", subject.namespace.as_str()].contains(&namespace)
             && cluster
                 .facts
-                .list::<CustomObject>(&super::gateway_api::GRANTS, Some(namespace))
+                .list::<AnyObject>(&super::gateway_api::GRANTS, Some(namespace))
                 .is_ok_and(|all| !all.iter().any(admits))
     };
     let refused = services.chain(secrets).filter(|reference| *reference == named || is_closed(reference[0]));

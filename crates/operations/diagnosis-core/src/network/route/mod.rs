@@ -21,7 +21,7 @@ use isopod_api::view::View;
 use isopod_api::view::networking::Ingress;
 use isopod_ingress_core::{Action, Backend, Outcome};
 
-use crate::network::cluster::{Cluster, items, subject_of, text};
+use crate::network::cluster::{Cluster, subject_of};
 use crate::network::service::Client;
 use crate::{Cause, Resource, Step, Subject, Unknown, Verdict};
 
@@ -106,7 +106,7 @@ pub(super) fn follow<'f>(
     };
     cluster.read_ahead(Some(&subject.namespace));
     let as_ingress = route.comes_from_ingress().then(|| object.view::<Ingress>());
-    let points = items(&object["status"]["loadBalancer"]["ingress"]).iter().map(|point| text(&point["ip"]));
+    let points = object.view::<Ingress>().status().load_balancer().ingress().iter().map(|point| point.ip());
     let addresses = points.chain(routing.gateway_addresses(object));
     let mut steps: Vec<Step> =
         name::public::check(request, &addresses.filter(|ip| !ip.is_empty()).collect::<Vec<_>>())

@@ -1,10 +1,11 @@
 //! What a route does on purpose that can look like a failure: whom it admits, and how it speaks to the pods.
 
+use isopod_api::view::View;
+use isopod_api::view::gateway::Gateway;
 use isopod_rules::messages::ingress::{AUTH_SECRET, NOBODY_LOGS_IN};
 use std::sync::Arc;
 
 use isopod_api::Value;
-use isopod_api::view::View;
 use isopod_api::view::core::Service;
 use isopod_ingress_core::policy::RateLimit;
 use isopod_ingress_core::{Access, Backend};
@@ -32,7 +33,7 @@ pub(super) fn clients<'a>(
 }
 
 pub(super) fn client_certificates(subject: &Subject, gateway: &Value) -> Option<Step> {
-    gateway["spec"]["tls"]["frontend"].as_object()?;
+    gateway.view::<Gateway>().spec().tls().frontend().if_set()?;
     Some(Step::unexplained(
         subject.clone(),
         "the Gateway's spec.tls.frontend may require a client certificate",

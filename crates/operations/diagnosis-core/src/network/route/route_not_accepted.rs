@@ -1,10 +1,12 @@
 //! No listener of its Gateway accepts a route.
 
-use isopod_api::Value;
-use isopod_api::view::{CustomObject, View};
+use super::gateway_api::namespace_of;
+use isopod_api::view::gateway::{Gateway, Listener, ParentReference};
+use isopod_api::view::meta::Condition;
+use isopod_api::view::{AnyObject, View};
 
 use super::gateway_api::GATEWAYS;
-use crate::network::cluster::{Cluster, first_of, items, text};
+use crate::network::cluster::{Cluster, first_of};
 use crate::{Cause, Step, Subject};
 
 const CAUSE: Cause = Cause::RouteNotAccepted;
@@ -13,17 +15,21 @@ const CAUSE: Cause = Cause::RouteNotAccepted;
 pub(super) fn check(
     cluster: &Cluster<'_>,
     route: &Subject,
-    parent: &Value,
-    condition: &Value,
+    parent: &ParentReference,
+    condition: &Condition,
 ) -> Option<Step> {
-    if condition["type"] != "Accepted" {
+    if condition.type_() != "Accepted" {
         return None;
     }
-    let (namespace, name) = (parent["namespace"].as_str().unwrap_or(&route.namespace), text(&parent["name"]));
-    let kind = parent["kind"].as_str().unwrap_or("Gateway");
-    let reason = text(&condition["reason"]);
-    let section = parent["sectionName"].as_str().map(|name| format!(" named {name}")).unwrap_or_default();
-    let port = parent["port"].as_u64().map(|port| format!(" on port {port}")).unwrap_or_default();
+    let (namespace, name) = (namespace_of(parent.as_object_reference(), &route.namespace), parent.name());
+    let kind = parent.field(ParentReference::KIND).get().unwrap_or("Gateway");
+    let reason = condition.reason();
+    let section = parent
+        .field(ParentReference::SECTION_NAME)
+        .get()
+        .map(|name| format!(" named {name}"))
+        .unwrap_or_default();
+    let port = parent.port().map(|port| format!(" on port {port}")).unwrap_or_default();
     let detail = match reason {
         "NoMatchingParent" if !section.is_empty() || !port.is_empty() => {
             format!("it has no listener{section}{port}")
@@ -31,15 +37,15 @@ pub(super) fn check(
         "NotAllowedByListeners" => {
             format!("no listener{section}{port} allows {}s from namespace {}", route.kind, route.namespace)
         }
-        _ => text(&condition["message"]).to_owned(),
+        _ => condition.message().to_owned(),
     };
     let message = format!("{kind} {namespace}/{name} does not accept the route ({reason}): {detail}");
     let gateway = (kind == "Gateway")
-        .then(|| cluster.facts.get::<CustomObject>(&GATEWAYS, namespace, name).ok()?)
+        .then(|| cluster.facts.get::<AnyObject>(&GATEWAYS, namespace, name).ok()?)
         .flatten();
     let hint = match gateway {
         Some(gateway) => {
-            let listeners = items(&gateway.json()["spec"]["listeners"]).iter();
+            let listeners = Gateway::of(gateway.json()).spec().listeners().iter();
             format!("its listeners are: {}", first_of(listeners.map(|found| listener(found, namespace)), 10))
         }
         None => "compare the route's parentRefs and hostnames with the listener's name, hostname \
@@ -49,16 +55,20 @@ pub(super) fn check(
     Some(Step::problem(CAUSE, route.clone(), message).with_hint(hint))
 }
 
-fn listener(listener: &Value, namespace: &str) -> String {
-    let allowed = &listener["allowedRoutes"]["namespaces"];
-    let from = match text(&allowed["from"]) {
+fn listener(listener: &Listener, namespace: &str) -> String {
+    let allowed = listener.allowed_routes().namespaces();
+    let from = match allowed.from() {
         "All" => "all namespaces".to_owned(),
-        "Selector" => format!("namespaces that match {}", allowed["selector"]),
+        "Selector" => format!("namespaces that match {}", allowed.selector().json()),
         _ => format!("only namespace {namespace}"),
     };
-    let host = listener["hostname"].as_str().map(|host| format!(" for {host}")).unwrap_or_default();
-    let (name, protocol) = (text(&listener["name"]), text(&listener["protocol"]));
-    format!("{name} ({protocol} on port {}{host}, allowedRoutes from {from})", listener["port"])
+    let host =
+        listener.field(Listener::HOSTNAME).get().map(|host| format!(" for {host}")).unwrap_or_default();
+    let (name, protocol) = (listener.name(), listener.protocol());
+    format!(
+        "{name} ({protocol} on port {}{host}, allowedRoutes from {from})",
+        listener.port().unwrap_or_default()
+    )
 }
 
 #[cfg(test)]

@@ -1,10 +1,10 @@
 //! Which backends of a rule can get a request, and which share each takes.
 
+use super::gateway_api::namespace_of;
 use isopod_api::Value;
+use isopod_api::view::gateway::{BackendRef, Route};
 use isopod_ingress_core::policy::{Canary, CanaryHeader};
 use isopod_ingress_core::{Backend, Table};
-
-use crate::network::cluster::{items, text};
 
 /// A backend of a rule that has several.
 pub(super) struct Share<'t> {
@@ -58,13 +58,14 @@ pub(super) fn of_canary<'t>(table: &'t Table, main: &'t Backend, canary: &Canary
 
 /// The shares of the HTTPRoute's rule that has these backends; `None` if several rules weigh them differently.
 pub(super) fn of_route<'t>(route: &Value, backends: &[&'t Backend]) -> Option<Vec<Share<'t>>> {
-    let weight = |reference: &Value| reference["weight"].as_u64().unwrap_or(1);
-    let names = |reference: &Value, backend: &Backend| {
-        text(&reference["name"]) == backend.service
-            && reference["namespace"].as_str().unwrap_or(route.metadata().namespace()) == backend.namespace
+    let weight = |reference: &BackendRef| reference.weight().map_or(1, i64::unsigned_abs);
+    let names = |reference: &BackendRef, backend: &Backend| {
+        reference.name() == backend.service
+            && namespace_of(reference.as_object_reference(), route.metadata().namespace())
+                == backend.namespace
     };
-    let mut candidates = items(&route["spec"]["rules"]).iter().filter_map(|rule| {
-        let used = || items(&rule["backendRefs"]).iter().filter(|reference| weight(reference) > 0);
+    let mut candidates = route.view::<Route>().spec().rules().iter().filter_map(|rule| {
+        let used = || rule.backend_refs().iter().filter(|reference| weight(reference) > 0);
         let fits = used().count() == backends.len()
             && used().zip(backends).all(|(reference, backend)| names(reference, backend));
         fits.then(|| used().map(weight).collect::<Vec<_>>())

@@ -1,9 +1,11 @@
 //! The routing table of the built-in ingress, built from the objects that the user may read.
 
+use super::gateway_api::namespace_of;
+use isopod_api::view::gateway::{self, Gateway};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use isopod_api::view::CustomObject;
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{Secret, Service};
 use isopod_api::view::networking::{Ingress, IngressClass};
@@ -12,7 +14,7 @@ use isopod_ingress_core::{
     Access, BasicAuth, ClusterObjects, Head, Item, Kind, Outcome, PasswordProblem, SecretFormat, Warning,
 };
 
-use crate::network::cluster::{Cluster, items, text};
+use crate::network::cluster::Cluster;
 use crate::{Resource, Subject, Unknown};
 
 use isopod_ingress_core::{Lookup, Route, Table};
@@ -39,7 +41,7 @@ impl<'f> Routing<'f> {
             gateway_api::GRANTS,
             gateway_api::LISTENER_SETS,
         ]) {
-            let objects = facts.list::<CustomObject>(&resource, scope);
+            let objects = facts.list::<AnyObject>(&resource, scope);
             is_pending |= matches!(objects, Err(Unknown::Pending));
             gateway_api.push((
                 resource,
@@ -135,18 +137,15 @@ impl<'f> Routing<'f> {
     /// The IP addresses of the Gateways that a route names.
     pub(super) fn gateway_addresses(&self, route: &Value) -> Vec<&'f str> {
         let is_parent = |gateway: &&Value| {
-            items(&route["spec"]["parentRefs"]).iter().any(|parent| {
-                text(&parent["name"]) == gateway.metadata().name()
-                    && parent["namespace"].as_str().unwrap_or(route.metadata().namespace())
+            route.view::<gateway::Route>().spec().parent_refs().iter().any(|parent| {
+                parent.name() == gateway.metadata().name()
+                    && namespace_of(parent.as_object_reference(), route.metadata().namespace())
                         == gateway.metadata().namespace()
             })
         };
         let parents = self.of(&gateway_api::GATEWAYS).iter().copied().filter(is_parent);
-        let addresses = parents.flat_map(|gateway| items(&gateway["status"]["addresses"]));
-        addresses
-            .map(|address| text(&address["value"]))
-            .filter(|ip| ip.parse::<std::net::IpAddr>().is_ok())
-            .collect()
+        let addresses = parents.flat_map(|gateway| gateway.view::<Gateway>().status().addresses());
+        addresses.map(|address| address.value()).filter(|ip| ip.parse::<std::net::IpAddr>().is_ok()).collect()
     }
 
     /// The oldest Ingress or route that has a host, outside a namespace.
@@ -157,7 +156,7 @@ impl<'f> Routing<'f> {
         let all = ingresses.map(|found| (&kind, found.json())).chain(self.routes_of(host));
         let (resource, object) = all
             .filter(|(_, object)| object.metadata().namespace() != outside)
-            .min_by_key(|&(_, object)| text(&object["metadata"]["creationTimestamp"]))?;
+            .min_by_key(|&(_, object)| object.metadata().creation_timestamp().text())?;
         Some(resource.subject(object.metadata().namespace(), object.metadata().name()))
     }
 
@@ -175,7 +174,7 @@ impl<'f> Routing<'f> {
             .iter()
             .flat_map(|(resource, objects)| objects.iter().map(move |object| (resource, *object)));
         all.filter(|(_, object)| {
-            items(&object["spec"]["hostnames"]).iter().any(|name| covers(text(name), host))
+            object.view::<gateway::Route>().spec().hostnames().iter().any(|name| covers(name, host))
         })
         .collect()
     }
@@ -184,8 +183,7 @@ impl<'f> Routing<'f> {
         let of_routes = self
             .of(&gateway_api::HTTP_ROUTES)
             .iter()
-            .flat_map(|route| items(&route["spec"]["hostnames"]))
-            .map(text);
+            .flat_map(|route| route.view::<gateway::Route>().spec().hostnames());
         self.ingresses
             .iter()
             .flat_map(|ingress| ingress.spec().rules().iter())

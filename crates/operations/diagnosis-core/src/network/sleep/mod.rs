@@ -4,8 +4,10 @@ mod asleep;
 mod cannot_wake;
 mod scaled_to_zero;
 
-use isopod_api::view::CustomObject;
+use isopod_api::view::AnyObject;
 use isopod_api::view::View;
+use isopod_api::view::apps::Deployment;
+use isopod_api::view::batch::CronJob;
 use isopod_api::view::core::Service;
 
 use crate::network::cluster::{Cluster, subject_of};
@@ -24,7 +26,7 @@ pub(super) fn check(cluster: &Cluster<'_>, service: &Service, client: Client<'_>
         Resource::CRON_JOBS,
     ];
     let lists = resources
-        .map(|resource| (cluster.facts.list::<CustomObject>(&resource, Some(&subject.namespace)), resource));
+        .map(|resource| (cluster.facts.list::<AnyObject>(&resource, Some(&subject.namespace)), resource));
     let slices = match slices {
         Ok(slices) => slices,
         Err(why) => return Some(vec![Step::unchecked(subject, "whether the Service is asleep", &why)]),
@@ -39,11 +41,11 @@ pub(super) fn check(cluster: &Cluster<'_>, service: &Service, client: Client<'_>
             Err(why) => return Some(vec![Step::unchecked(subject, "why the Service has no pods", &why)]),
         };
         for workload in list {
-            let spec = &workload.json()["spec"];
+            let spec = workload.json().view::<Deployment>().spec();
             let template = if resource == Resource::CRON_JOBS {
-                &spec["jobTemplate"]["spec"]["template"]
+                workload.json().view::<CronJob>().spec().job_template().spec().template()
             } else {
-                &spec["template"]
+                spec.template()
             };
             if service
                 .spec()
@@ -51,7 +53,7 @@ pub(super) fn check(cluster: &Cluster<'_>, service: &Service, client: Client<'_>
                 .iter()
                 .all(|(key, value)| template.metadata().labels().get(key) == Some(value))
             {
-                matching.push((spec["replicas"].as_i64() == Some(0), subject_of(&resource, workload)));
+                matching.push((spec.replicas() == Some(0), subject_of(&resource, workload)));
             }
         }
     }

@@ -1,6 +1,8 @@
 //! A claim that a pod names and that does not exist.
 
 use isopod_api::view::View;
+use isopod_api::view::batch::CronJob;
+use isopod_api::view::batch::Job;
 use isopod_api::view::core::{Pod, PodSpec};
 
 use crate::workloads::case::Case;
@@ -19,9 +21,9 @@ pub(super) fn explain(case: &Case, name: &str) -> Step {
 /// Whether it is certain that a claim does not hold another workload's data.
 fn is_unused(case: &Case, claim: &str) -> bool {
     let uses = |object: &&Pod| {
-        let spec = &object.json()["spec"];
-        let specs = [spec, &spec["template"]["spec"], &spec["jobTemplate"]["spec"]["template"]["spec"]];
-        let mut volumes = specs.into_iter().flat_map(|spec| spec.view::<PodSpec>().volumes().iter());
+        let jobs = [Job::of(object.json()).spec(), CronJob::of(object.json()).spec().job_template().spec()];
+        let specs = jobs.map(|job| job.template().spec()).into_iter().chain([object.spec()]);
+        let mut volumes = specs.flat_map(PodSpec::volumes);
         volumes.any(|volume| volume.persistent_volume_claim().claim_name() == claim)
     };
     let lists: Vec<_> = WORKLOADS

@@ -8,7 +8,7 @@ use crate::{Cause, Step};
 pub(in crate::workloads) fn check(case: &Case) -> Option<Step> {
     let spec = case.pod.spec();
     spec.init_containers().iter().chain(spec.containers()).find_map(|container| {
-        let tiny = |amounts: &isopod_api::view::Dict<isopod_api::view::Amount>| {
+        let tiny = |amounts: &isopod_api::view::StringMap<isopod_api::view::QuantityString>| {
             amounts.entry("memory").get().filter(|amount| !amount.is_zero() && amount.value() < 100_000)
         };
         let meant = |amount: isopod_api::quantity::Quantity| match amount.milli_value() {

@@ -55,8 +55,8 @@ pub(super) fn check(case: &Case, member: &Member, log: &[String]) -> Option<Step
 
 fn system_call(case: &Case, member: &Member, line: &str) -> Option<Step> {
     let call = FILTERED_CALLS.into_iter().find(|call| line.contains(call))?;
-    let contexts = [member.spec.security_context().json(), case.pod.spec().security_context().json()];
-    let profile = contexts.into_iter().find_map(|context| context["seccompProfile"]["type"].as_str());
+    let contexts = [member.spec.security_context(), case.pod.spec().security_context().cast()];
+    let profile = contexts.into_iter().find_map(|context| context.seccomp_profile().type_().json().as_str());
     let more = match call {
         "unshare" | "new namespace" => {
             "; any namespace but a user namespace also needs the capability SYS_ADMIN"
@@ -87,7 +87,7 @@ fn adds(member: &Member, capability: &str) -> bool {
 pub(super) fn plain_user(case: &Case, member: &Member) -> Option<i64> {
     let in_spec =
         member.spec.security_context().run_as_user().or(case.pod.spec().security_context().run_as_user());
-    in_spec.or(member.status.json()["user"]["linux"]["uid"].as_i64()).filter(|user| *user != 0)
+    in_spec.or(Some(member.status.user().linux().uid())).filter(|user| *user != 0)
 }
 
 fn capability(case: &Case, member: &Member, line: &str) -> Option<Step> {

@@ -1,5 +1,7 @@
 //! A container that is older than a ConfigMap or Secret which it reads only at its start, or that has outlived one.
 
+use isopod_api::view::apps::Deployment;
+use isopod_api::view::apps::StatefulSet;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
@@ -100,10 +102,10 @@ impl<'a, 'f> Sources<'a, 'f> {
             duration(ago)
         );
         let is_held = find(&case.owner, self.scope.facts).ok().flatten().is_none_or(|owner| {
-            let (spec, strategy) = (&owner["spec"], &owner["spec"]["updateStrategy"]);
-            spec["paused"].as_bool() == Some(true)
-                || strategy["type"] == "OnDelete"
-                || strategy["rollingUpdate"]["partition"].as_i64() > Some(0)
+            let strategy = owner.view::<StatefulSet>().spec().update_strategy();
+            owner.view::<Deployment>().spec().paused()
+                || strategy.type_().text() == "OnDelete"
+                || strategy.rolling_update().partition() > Some(0)
         });
         let rolls = !is_held
             && [Resource::DEPLOYMENTS, Resource::STATEFUL_SETS, Resource::DAEMON_SETS]

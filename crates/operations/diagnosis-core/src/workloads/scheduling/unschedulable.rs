@@ -60,7 +60,7 @@ pub(super) fn constraint(case: &Case, message: &str) -> Option<Step> {
             host_ports(old).iter().any(|port| host_ports(case.pod).contains(port))
         }),
         scheduler::ANTI_AFFINITY => revision::deadlocked(case, step, "place", |old| {
-            old.json()["spec"]["affinity"]["podAntiAffinity"].is_object()
+            old.spec().affinity().pod_anti_affinity().is_set()
         }),
         _ => step,
     })

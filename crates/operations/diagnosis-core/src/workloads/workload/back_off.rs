@@ -4,6 +4,7 @@
 
 use isopod_api::Value;
 use isopod_api::view::View;
+use isopod_api::view::apps::Deployment;
 use isopod_api::view::core::{Event, Pod};
 use isopod_rules::messages::{controllers, kubelet};
 use isopod_rules::pod::is_terminal;
@@ -36,7 +37,7 @@ pub(super) fn check(
     steps: &[Step],
 ) -> Option<Step> {
     let count = |field: &str| object["status"][field].as_i64().unwrap_or(0);
-    let wanted = object["spec"]["replicas"].as_i64().unwrap_or(0);
+    let wanted = object.view::<Deployment>().spec().replicas().unwrap_or(0);
     // The counts of a StatefulSet and a DaemonSet include failed pods.
     let (is_short, may_have_failed) = match &*resource.kind {
         "Deployment" if count("updatedReplicas") < wanted => {
@@ -97,7 +98,8 @@ fn explain(scope: &Scope, subject: &Subject, object: &Value, wait: &Wait) -> Ste
     let is_evicted = pod.is_some_and(|pod| pod.status().reason() == "Evicted");
     let rejection = kubelet::REJECTED.read(reason).map(|[why]| why);
     let case = pod.map(|pod| Case { scope, pod, owner: subject.clone() });
-    let node = pod.unwrap_or_else(|| object["spec"]["template"].view()).spec().node_name();
+    let node =
+        pod.map_or_else(|| object.view::<Deployment>().spec().template().spec(), Pod::spec).node_name();
     let specific = rejection.and_then(|message| rejected::advice(message, node, case.as_ref()));
     let (end, advice) = match rejection {
         Some(_) if is_evicted => ("was rejected by its node", "free that resource on the node"),

@@ -56,7 +56,7 @@ pub(super) fn check(scope: &Scope, budget: &PodDisruptionBudget, node: Option<&s
     let nodes = scope.facts.list::<Node>(&Resource::NODES, None).ok()?;
     let cordoned = nodes.iter().filter(|one| one.spec().unschedulable()).map(|one| one.metadata().name());
     let cordoned = Vec::from_iter(cordoned.filter(|name| node.is_none_or(|node| node == *name)));
-    let may_leave_unready = budget.json()["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow"
+    let may_leave_unready = budget.spec().unhealthy_pod_eviction_policy().text() == "AlwaysAllow"
         || status.current_healthy() >= status.desired_healthy();
     let mut pods = (!cordoned.is_empty()).then(|| selected(scope, budget))?;
     pods.retain(|pod| {

@@ -3,6 +3,7 @@
 use isopod_api::Value;
 use isopod_api::view::View;
 use isopod_api::view::apps::Deployment;
+use isopod_api::view::autoscaling::HorizontalPodAutoscaler;
 use isopod_api::view::batch::CronJob;
 use isopod_api::view::core::Pod;
 
@@ -19,7 +20,7 @@ pub(super) fn check(scope: &Scope, subject: &Subject, object: &Value) -> Option<
         let scalers =
             scope.facts.list::<Pod>(&Resource::AUTOSCALERS, Some(&subject.namespace)).unwrap_or_default();
         let wakes = |scaler: &Value| {
-            scaler["spec"]["scaleTargetRef"]["name"] == subject.name.as_str()
+            scaler.view::<HorizontalPodAutoscaler>().spec().scale_target_ref().name() == subject.name.as_str()
                 && condition(scaler, "ScaledToZero", "True").is_some()
         };
         if scalers.iter().any(|scaler| wakes(scaler.json())) {

@@ -2,6 +2,8 @@
 
 use isopod_api::view::View;
 use isopod_api::view::apps::StatefulSet;
+use isopod_api::view::batch::CronJob;
+use isopod_api::view::batch::Job;
 use isopod_api::view::core::Pod;
 
 use crate::workloads::case::Case;
@@ -26,7 +28,7 @@ pub(super) fn check(scope: &Scope, subject: &Subject, set: &StatefulSet, steps: 
     // Another template does not help a pod that its node holds.
     let failing =
         failing.filter(|step| !matches!(step.cause, Some(Cause::NodeNotReady | Cause::StuckTerminating)));
-    let partition = set.spec().update_strategy().json()["rollingUpdate"]["partition"].as_i64().unwrap_or(0);
+    let partition = set.spec().update_strategy().rolling_update().partition().unwrap_or(0);
     let (old, name) =
         failing.flat_map(|step| step.pods.iter().map(move |name| (step, name))).find(|(_, name)| {
             let is_held = name
@@ -59,10 +61,14 @@ pub(in crate::workloads) fn of_run(case: &Case, problem: &Step) -> Option<Step> 
     let job = scope.parent(case.pod.json()).ok()??;
     let is_changed = scope.facts.unchanged_for(cron, &["spec"])
         <= scope.age(job.metadata().creation_timestamp())
-        && job["spec"]["template"]["spec"] != cron["spec"]["jobTemplate"]["spec"]["template"]["spec"];
+        && job.view::<Job>().spec().template().spec()
+            != cron.view::<CronJob>().spec().job_template().spec().template().spec();
     let name = job.metadata().name();
-    let effect =
-        if cron["spec"]["concurrencyPolicy"] == "Forbid" { ", and blocks every new run" } else { "" };
+    let effect = if cron.view::<CronJob>().spec().concurrency_policy().text() == "Forbid" {
+        ", and blocks every new run"
+    } else {
+        ""
+    };
     is_changed.then(|| {
         let hint = format!(
             "if the new template fixes the failure, run `kubectl -n {} delete job {name}`",

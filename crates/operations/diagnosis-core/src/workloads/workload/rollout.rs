@@ -1,6 +1,9 @@
 //! A rollout that does not go on.
 
 use isopod_api::Value;
+use isopod_api::view::View;
+use isopod_api::view::apps::Deployment;
+use isopod_api::view::apps::DeploymentStatus;
 use isopod_api::view::apps::{DaemonSet, StatefulSet};
 
 use crate::phrases::counted;
@@ -24,11 +27,11 @@ pub(super) fn check(
         false => past_deadline(subject, object).filter(|_| !is_explained()),
     };
     stuck.or_else(|| held(resource, subject, object)).or_else(|| {
-        let (has, wanted) =
-            (object["status"]["replicas"].as_i64().unwrap_or(0), object["spec"]["replicas"].as_i64()?);
+        let workload = Deployment::of(object);
+        let (has, wanted) = (workload.status().replicas(), workload.spec().replicas()?);
         let is_silent = has < wanted
             && resource.has(subject)
-            && object["status"]["observedGeneration"].as_i64().is_some()
+            && workload.status().has(DeploymentStatus::OBSERVED_GENERATION)
             && scope.facts.unchanged_for(object, &["spec"]) > CREATION_MAX
             && steps
                 .iter()
@@ -53,13 +56,10 @@ fn held(resource: &Resource, subject: &Subject, object: &Value) -> Option<Step> 
     } else {
         0
     };
-    let strategy = &object["spec"]["updateStrategy"];
-    let (why, hint) = match strategy["rollingUpdate"]["partition"]
-        .as_i64()
-        .filter(|partition| *partition >= outdated)
-    {
+    let strategy = StatefulSet::of(object).spec().update_strategy();
+    let (why, hint) = match strategy.rolling_update().partition().filter(|partition| *partition >= outdated) {
         _ if outdated <= 0 => return None,
-        _ if strategy["type"] == "OnDelete" => {
+        _ if strategy.type_().text() == "OnDelete" => {
             ("`updateStrategy` is OnDelete".to_owned(), "delete the old pods, or use RollingUpdate")
         }
         Some(partition) => (format!("`rollingUpdate.partition` is {partition}"), "lower the partition to 0"),

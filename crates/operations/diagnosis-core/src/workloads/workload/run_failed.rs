@@ -33,7 +33,7 @@ pub(super) fn check(scope: &Scope, subject: &Subject, cron: &Value) -> Option<St
     if success >= seen(event) || jobs.iter().any(|job| job.metadata().name() == name) {
         return None;
     }
-    let container = super::job_failed::main_container(&cron["spec"]["jobTemplate"]);
+    let container = super::job_failed::main_container(CronJob::of(cron).spec().job_template().json());
     let job = Resource::JOBS.subject(&subject.namespace, name);
     let log = scope.may_inspect(subject, name).then(|| scope.facts.kept_log(&job, container).ok()).flatten();
     let message = format!("the last finished run, Job {name}, has failed, and the Job is deleted");

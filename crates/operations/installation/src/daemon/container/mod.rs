@@ -30,6 +30,7 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Prepares the container for a server or agent with these flags, and returns in a child process. Does nothing on a
 /// host. The process must have one thread.
+#[allow(clippy::disallowed_methods, reason = "the environment is a command's input")]
 pub fn enter(runs_node: bool, values: &FlagValues) -> Result<()> {
     let is_requested = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty());
     if runs_node && !is_requested {

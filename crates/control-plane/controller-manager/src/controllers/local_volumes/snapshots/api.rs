@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use isopod_api::keys::LOCAL_PROVISIONER;
 use isopod_api::kind::ApiObject;
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::{AnyObject, View};
 use isopod_controller_manager_core::local_volumes::SNAPSHOT_GROUP;
 use kube::core::{ApiResource, GroupVersionKind};
 use serde::{Deserialize, Serialize};
@@ -22,12 +22,12 @@ pub(super) fn resource((kind, plural): Kind) -> ApiResource {
 
 /// An object with its fields.
 pub(super) struct Typed<F> {
-    pub(super) object: Arc<CustomObject>,
+    pub(super) object: Arc<AnyObject>,
     fields: F,
 }
 
 impl<F: for<'de> Deserialize<'de> + Default> Typed<F> {
-    pub(super) fn of(object: impl Into<Arc<CustomObject>>) -> Self {
+    pub(super) fn of(object: impl Into<Arc<AnyObject>>) -> Self {
         let object = object.into();
         Self { fields: F::deserialize(object.json()).unwrap_or_default(), object }
     }

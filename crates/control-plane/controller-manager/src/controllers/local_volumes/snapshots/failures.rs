@@ -2,7 +2,7 @@
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::ObjectReference;
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::{AnyObject, View};
 use isopod_client::Informer;
 use isopod_controller_manager_core::plan::Event;
 use isopod_controller_manager_core::unserved::Finding;
@@ -14,14 +14,14 @@ use crate::control_loop::{ControlLoop, Running};
 use crate::controllers::unserved::report;
 
 /// Takes the informers of snapshots, contents and classes.
-pub(super) fn register(context: &Context, informers: [&Informer<CustomObject>; 3]) -> Option<Running> {
+pub(super) fn register(context: &Context, informers: [&Informer<AnyObject>; 3]) -> Option<Running> {
     context.config.server_features?;
     let [snapshots, contents, classes] = informers;
     let mut control = ControlLoop::new(context, "unserved_snapshots", ACCOUNT);
     control.needs(contents);
     control.needs(classes);
     let (contents, classes) = (contents.store(), classes.store());
-    Some(report(context, control, snapshots, move |object: &CustomObject| {
+    Some(report(context, control, snapshots, move |object: &AnyObject| {
         let snapshot = Snapshot::of(object.clone());
         let content = contents.find("", &snapshot.content_name()).map(Content::of);
         let class = snapshot.spec.volume_snapshot_class_name.as_ref().and_then(|name| classes.find("", name));

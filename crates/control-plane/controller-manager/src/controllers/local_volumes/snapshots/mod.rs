@@ -16,7 +16,7 @@ use isopod_api::keys::LOCAL_PROVISIONER;
 use isopod_api::kind::ApiObject;
 use isopod_api::quantity::{Format, Quantity};
 use isopod_api::view::core::Node;
-use isopod_api::view::{CustomObject, View};
+use isopod_api::view::{AnyObject, View};
 use isopod_api::{Value, json};
 use isopod_backoff::Exponential;
 use isopod_client::api_error::has_code;
@@ -162,7 +162,7 @@ fn handle_of(content: &Content) -> Result<Handle, Failure> {
 }
 
 /// The node and the directory of a handle.
-fn location(api: &kube::Client, nodes: &Store<Node>, handle: Handle) -> Result<Directory, Failure> {
+fn location(api: &isopod_client::Client, nodes: &Store<Node>, handle: Handle) -> Result<Directory, Failure> {
     let node = match handle.shared_path() {
         None => handle.node,
         Some(path) => {
@@ -176,15 +176,15 @@ fn location(api: &kube::Client, nodes: &Store<Node>, handle: Handle) -> Result<D
 
 /// The copy behind a snapshot that is ready, and the capacity of its volume.
 pub(super) async fn directory(
-    api: &kube::Client,
+    api: &isopod_client::Client,
     nodes: &Store<Node>,
     namespace: &str,
     name: &str,
 ) -> Result<(Directory, Option<u64>), Failure> {
     let failure = |why: &str| Failure(format!("VolumeSnapshot {name:?} {why}"));
-    let snapshots = Api::<CustomObject>::namespaced_with(api.clone(), namespace, &resource(SNAPSHOT));
+    let snapshots = Api::<AnyObject>::namespaced_with(api.clone(), namespace, &resource(SNAPSHOT));
     let snapshot = Snapshot::of(snapshots.get_opt(name).await?.ok_or_else(|| failure("does not exist"))?);
-    let contents = Api::<CustomObject>::all_with(api.clone(), &resource(CONTENT));
+    let contents = Api::<AnyObject>::all_with(api.clone(), &resource(CONTENT));
     let content = contents.get_opt(&snapshot.content_name()).await?.map(Content::of);
     let content = content.filter(|content| content.is_for(&snapshot) && content.status.ready_to_use);
     let content = content.ok_or_else(|| failure("is not ready"))?;
@@ -195,12 +195,12 @@ pub(super) async fn directory(
 }
 
 struct Snapshots {
-    api: kube::Client,
+    api: isopod_client::Client,
     clock: Arc<dyn Clock>,
     volumes: Volumes,
-    snapshots: Store<CustomObject>,
-    contents: Store<CustomObject>,
-    classes: Store<CustomObject>,
+    snapshots: Store<AnyObject>,
+    contents: Store<AnyObject>,
+    classes: Store<AnyObject>,
     _informers: Informers,
 }
 
@@ -228,7 +228,7 @@ impl Snapshots {
     async fn report(
         &self,
         kind: Kind,
-        object: &CustomObject,
+        object: &AnyObject,
         (is_ready, recorded): (bool, &Option<SnapshotError>),
         synced: Result<(), Failure>,
     ) -> Result<(), Failure> {
@@ -241,7 +241,7 @@ impl Snapshots {
         synced
     }
 
-    fn api(&self, kind: Kind, namespace: Option<&str>) -> Api<CustomObject> {
+    fn api(&self, kind: Kind, namespace: Option<&str>) -> Api<AnyObject> {
         match namespace {
             Some(namespace) => Api::namespaced_with(self.api.clone(), namespace, &resource(kind)),
             None => Api::all_with(self.api.clone(), &resource(kind)),
@@ -249,7 +249,7 @@ impl Snapshots {
     }
 
     /// Patches either the status or the rest.
-    async fn patch(&self, kind: Kind, object: &CustomObject, mut patch: Value) -> Result<(), Failure> {
+    async fn patch(&self, kind: Kind, object: &AnyObject, mut patch: Value) -> Result<(), Failure> {
         let namespace = Some(object.namespace()).filter(|namespace| !namespace.is_empty());
         let (api, name) = (self.api(kind, namespace), object.name());
         let (options, is_status) = (PatchParams::default(), patch.get("status").is_some());
@@ -276,7 +276,7 @@ impl Snapshots {
         fields["kind"] = kind.0.into();
         fields["metadata"] = metadata;
         fields["metadata"]["name"] = name.into();
-        let object = CustomObject::from_json(fields);
+        let object = AnyObject::from_json(fields);
         match self.api(kind, None).create(&PostParams::default(), &object).await {
             Err(error) if !has_code(&error, 409) => Err(error.into()),
             _ => Ok(()),
@@ -473,7 +473,7 @@ impl Snapshots {
         Ok(!live.map(Snapshot::of).is_some_and(holds))
     }
 
-    async fn set_finalizer(&self, content: &CustomObject, is_present: bool) -> Result<(), Failure> {
+    async fn set_finalizer(&self, content: &AnyObject, is_present: bool) -> Result<(), Failure> {
         let all = content.json().metadata().finalizers();
         if all.iter().any(|finalizer| finalizer == FINALIZER) == is_present {
             return Ok(());
