@@ -16,7 +16,7 @@ fn any_json() -> impl Strategy<Value = serde_json::Value> {
         any::<bool>().prop_map(Into::into),
         any::<i64>().prop_map(Into::into),
         any::<u64>().prop_map(Into::into),
-        any::<i32>().prop_map(|number| (f64::from(number) / 8.0).into()),
+        prop::num::f64::NORMAL.prop_map(Into::into),
         text.clone().prop_map(Into::into),
     ];
     leaf.prop_recursive(4, 64, 6, move |inner| {
