@@ -61,14 +61,14 @@ pub(crate) fn time(text: &str) -> Result<Value, Error> {
     if is_canonical_time(text) {
         return Ok(if text == ZERO_TIME { Value::Null } else { Value::from(text) });
     }
-    let timestamp = parse_time(text, "2006-01-02T15:04:05Z07:00")?;
-    Ok(format_time(timestamp.as_second()))
+    let (seconds, _) = parts(parse_time(text, "2006-01-02T15:04:05Z07:00")?);
+    Ok(format_time(seconds))
 }
 
 /// Canonical form of a time with microseconds; the zero time is null.
 pub(crate) fn micro_time(text: &str) -> Result<Value, Error> {
-    let timestamp = parse_time(text, "2006-01-02T15:04:05.000000Z07:00")?;
-    Ok(format_micro_time(timestamp.as_second(), timestamp.subsec_nanosecond()))
+    let (seconds, nanos) = parts(parse_time(text, "2006-01-02T15:04:05.000000Z07:00")?);
+    Ok(format_micro_time(seconds, nanos))
 }
 
 const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
@@ -122,6 +122,13 @@ pub(crate) fn format_micro_time(seconds: i64, nanos: i32) -> Value {
 
 /// Seconds and nanoseconds of a canonical time.
 pub(crate) fn time_parts(text: &str) -> Option<(i64, i32)> {
-    let timestamp: jiff::Timestamp = text.parse().ok()?;
-    Some((timestamp.as_second(), timestamp.subsec_nanosecond()))
+    text.parse().ok().map(parts)
+}
+
+/// As in Go and protobuf, the nanoseconds are not negative before 1970 either.
+fn parts(timestamp: jiff::Timestamp) -> (i64, i32) {
+    match (timestamp.as_second(), timestamp.subsec_nanosecond()) {
+        (seconds, nanos @ ..0) => (seconds - 1, nanos + 1_000_000_000),
+        parts => parts,
+    }
 }

@@ -122,6 +122,16 @@ fn timestamps_and_quantities_are_normalized() {
 }
 
 #[test]
+fn fractions_of_times_before_1970_count_forwards() {
+    let text = "1969-12-31T23:59:58.750000Z";
+    assert_eq!(scalar::time_parts(text), Some((-2, 750_000_000)));
+    assert_eq!(scalar::time(text).unwrap(), "1969-12-31T23:59:58Z");
+    assert_eq!(scalar::micro_time(text).unwrap(), text);
+    // Version 0.2.0 stored this form.
+    assert_eq!(scalar::format_micro_time(-1, -250_000_000), text);
+}
+
+#[test]
 fn non_string_yaml_keys_decode_as_strings() {
     let text = "metadata:\n  labels:\n    1: a\n    true: b\ndata: {k: 'v'}\n";
     let decoded =

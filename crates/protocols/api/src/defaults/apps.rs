@@ -1,6 +1,7 @@
 //! Defaults of the apps group.
 
 use super::Hook;
+use crate::release::Gate;
 use crate::view::View;
 use crate::view::apps::{
     DaemonSet, DaemonSetSpec, DaemonSetUpdateStrategy, DaemonSetUpdateStrategyType, Deployment,
@@ -62,9 +63,10 @@ fn stateful_set(spec: &mut StatefulSetSpec) {
     if strategy.type_() == StatefulSetUpdateStrategyType::RollingUpdate
         && let Some(rolling) = strategy.field_mut(StatefulSetUpdateStrategy::ROLLING_UPDATE)
     {
-        rolling
-            .set_default(RollingUpdateStatefulSetStrategy::PARTITION, 0)
-            .set_default(RollingUpdateStatefulSetStrategy::MAX_UNAVAILABLE, 1);
+        rolling.set_default(RollingUpdateStatefulSetStrategy::PARTITION, 0);
+        if Gate::MaxUnavailableStatefulSet.is_on() {
+            rolling.set_default(RollingUpdateStatefulSetStrategy::MAX_UNAVAILABLE, 1);
+        }
     }
     spec.persistent_volume_claim_retention_policy_mut()
         .set_default(RetentionPolicy::WHEN_DELETED, "Retain")

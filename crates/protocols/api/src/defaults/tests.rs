@@ -93,10 +93,7 @@ fn other_kinds_get_upstream_defaults() {
     let ports = check("", "Endpoints", "subsets: [{ports: [{port: 80}]}]", "/subsets/0/ports");
     assert_eq!(ports, json!([{"port": 80, "protocol": "TCP"}]));
     let strategy = check("apps", "StatefulSet", "spec: {template: {}}", "/spec/updateStrategy");
-    assert_eq!(
-        strategy,
-        json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0, "maxUnavailable": 1}})
-    );
+    assert_eq!(strategy, json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}));
     assert_eq!(check("", "Secret", "stringData: {a: b}", "/data"), json!({"a": "Yg=="}));
     assert_eq!(
         check("", "Namespace", "metadata: {name: x}", ""),

@@ -85,14 +85,16 @@ pub fn decode(
         Ok(decoded) => decoded.value,
         Err(cause) => return Err(Error::Decode { api_version, cause }),
     };
-    let gated = on_read::GatedDefault::absent_from(kind, &object);
+    let lacks_disruption_mode = on_read::lacks_disruption_mode(kind, &object);
     if (stored.group, stored.version) != (group, version) {
         defaults::apply(stored.group, stored.version, kind, &mut object);
         object = convert_lossless(object, group, version)
             .map_err(|cause| Error::Convert { api_version, cause })?;
     }
     defaults::apply(group, version, kind, &mut object);
-    gated.remove_from(&mut object);
+    if lacks_disruption_mode {
+        on_read::remove_disruption_mode(&mut object);
+    }
     on_read::apply(group, kind, &mut object, primary);
     Ok(object)
 }

@@ -4,10 +4,8 @@
 //! has a meaning. Matches `defaultOnRead` of upstream's Service and PersistentVolumeClaim storage.
 
 use crate::Value;
-use crate::release::Gate;
 use crate::view::View;
 use crate::view::apiextensions::{CustomResourceDefinition, CustomResourceDefinitionStatus};
-use crate::view::apps::{RollingUpdateStatefulSetStrategy, StatefulSet};
 use crate::view::core::{
     IPFamily, IPFamilyPolicy, PersistentVolumeClaim, PersistentVolumeClaimSpec, Service, ServiceSpec,
     ServiceType, TypedObjectReference,
@@ -39,50 +37,16 @@ impl IpFamily {
     }
 }
 
-/// A field that has a default only while its feature gate is on.
+/// Whether a stored object is a PodGroup without `disruptionMode`.
 ///
-/// A write drops the default while the gate is off, and a read must not bring it back.
-pub(super) enum GatedDefault {
-    None,
-    MaxUnavailable,
-    DisruptionMode,
+/// A write drops that default while its feature gate is off, and a read must not bring it back.
+pub(super) fn lacks_disruption_mode(kind: &str, object: &Value) -> bool {
+    kind == "PodGroup" && !PodGroup::of(object).spec().has(PodGroupSpec::DISRUPTION_MODE)
 }
 
-impl GatedDefault {
-    /// The gated field of a kind, if a stored object lacks it.
-    pub(super) fn absent_from(kind: &str, object: &Value) -> GatedDefault {
-        let rolling_update = || StatefulSet::of(object).spec().update_strategy().rolling_update();
-        match kind {
-            "StatefulSet"
-                if !Gate::MaxUnavailableStatefulSet.is_on()
-                    && !rolling_update().max_unavailable().is_set() =>
-            {
-                Self::MaxUnavailable
-            }
-            "PodGroup" if !PodGroup::of(object).spec().has(PodGroupSpec::DISRUPTION_MODE) => {
-                Self::DisruptionMode
-            }
-            _ => Self::None,
-        }
-    }
-
-    /// Removes the field from the defaulted object.
-    pub(super) fn remove_from(self, object: &mut Value) {
-        match self {
-            Self::None => {}
-            Self::MaxUnavailable => {
-                let set = StatefulSet::of_mut(object);
-                if set.spec().update_strategy().rolling_update().is_set() {
-                    let rolling_update = set.spec_mut().update_strategy_mut().rolling_update_mut();
-                    rolling_update.remove(RollingUpdateStatefulSetStrategy::MAX_UNAVAILABLE);
-                }
-            }
-            Self::DisruptionMode => {
-                if let Some(spec) = PodGroup::of_mut(object).field_mut(PodGroup::SPEC) {
-                    spec.remove(PodGroupSpec::DISRUPTION_MODE);
-                }
-            }
-        }
+pub(super) fn remove_disruption_mode(group: &mut Value) {
+    if let Some(spec) = PodGroup::of_mut(group).field_mut(PodGroup::SPEC) {
+        spec.remove(PodGroupSpec::DISRUPTION_MODE);
     }
 }
 

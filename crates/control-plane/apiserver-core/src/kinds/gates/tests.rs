@@ -45,7 +45,7 @@ fn every_gated_field_exists_in_the_schema_of_a_release() {
     }
 }
 
-/// The field is there in every StatefulSet, since it has a default.
+/// Manifests from a cluster with the gate have the default.
 #[test]
 fn dropping_a_defaulted_gated_field_gives_no_warning() {
     let warnings = |most: u32| {
