@@ -9,6 +9,7 @@
 extern crate isopod_cli;
 
 mod agent;
+mod allocator;
 mod cli;
 mod cluster_info;
 mod components;
@@ -61,10 +62,6 @@ use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
-
-/// glibc's allocator takes a quarter of the API server's CPU time; mimalloc takes half as much.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// How long the process waits at exit for abandoned blocking tasks.
 const LEFT_OVER_TIME_MAX: Duration = Duration::from_secs(1);
