@@ -30,6 +30,7 @@ use isopod_kv::Store;
 use isopod_membership::{Member, NodeSettings, Services, SharedTokens, StaleUntil};
 use isopod_pki::Pki;
 use isopod_pki::tls::{ClientTrust, Clients, ServingCertificate, server_config_with};
+use isopod_scheduler::ResourceMetrics;
 use isopod_store_snapshot::Scheduler;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -396,10 +397,11 @@ impl ControlPlane {
             plane.admin_client(),
             shutdown.clone(),
         )));
+        let resource_metrics = plane.run_scheduler(config, shutdown)?;
         let owner_graph = plane.run_controllers(config, shutdown)?;
         plane.run_addons(config, shutdown);
         plane.run_backups(config, shutdown);
-        plane.offer_metrics(config, owner_graph, shutdown).await?;
+        plane.offer_metrics(config, resource_metrics, owner_graph, shutdown).await?;
         plane.run_fake_nodes(config, shutdown);
         crate::registry::start(config, registry, served.apiserver.clone(), plane, shutdown)?;
         crate::high_availability::spawn_tasks(config, served.member.as_ref(), plane, shutdown);
@@ -485,6 +487,7 @@ impl ControlPlane {
     async fn offer_metrics(
         &self,
         config: &Config,
+        resource_metrics: ResourceMetrics,
         owner_graph: OwnerGraph,
         shutdown: &CancellationToken,
     ) -> Result<()> {
@@ -492,7 +495,7 @@ impl ControlPlane {
         let scheduler = args.has_scheduler_port.then_some(&args.scheduler.serving);
         let controller_manager = args.has_controller_manager_port.then_some(&args.controller_manager.serving);
         if let Some(flags) = scheduler {
-            let page = isopod_monitoring::server::resources(self.readers.scheduler.clone());
+            let page = isopod_monitoring::server::resources(resource_metrics.clone());
             let started =
                 flags.start(SCHEDULER, page, Some(&tls), self.readers.scheduler.client(), shutdown.clone());
             started.await.map_err(|error| error_of("kube-scheduler", &error))?;
@@ -510,7 +513,8 @@ impl ControlPlane {
             tls: &tls,
             tls_options: &config.flags.api.tls.parse()?,
             admin: self.admin_client(),
-            scheduler: self.readers.scheduler.clone(),
+            scheduler: self.readers.scheduler.client(),
+            resource_metrics,
             owner_graph,
             scheduler_address: scheduler.map(|flags| flags.address(SCHEDULER)),
             controller_manager_address: controller_manager.map(|flags| flags.address(CONTROLLER_MANAGER)),
@@ -536,9 +540,14 @@ impl ControlPlane {
         self.spawn(run);
     }
 
-    fn run_scheduler(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<()> {
+    /// Starts the scheduler, unless it is disabled.
+    fn run_scheduler(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<ResourceMetrics> {
+        if config.flags.disable_scheduler {
+            return Ok(ResourceMetrics::default());
+        }
         let (client, informers) = (self.readers.scheduler.client(), self.readers.scheduler.clone());
         let scheduler = config.scheduler()?;
+        let resource_metrics = scheduler.resource_metrics.clone();
         let (api, stop) = (self.api.clone(), shutdown.clone());
         self.parts.spawn(async move {
             api.serves_waiting_requests().await;
@@ -547,14 +556,11 @@ impl ControlPlane {
             let lost = |error: &isopod_scheduler::Error| matches!(error, isopod_scheduler::Error::LostLease);
             lead_again("kube-scheduler", &stop, run, lost).await
         });
-        Ok(())
+        Ok(resource_metrics)
     }
 
-    /// Starts the scheduler and the controllers, and returns the garbage collector's graph.
+    /// Starts the controllers, and returns the garbage collector's graph.
     fn run_controllers(&mut self, config: &Config, shutdown: &CancellationToken) -> Result<OwnerGraph> {
-        if !config.flags.disable_scheduler {
-            self.run_scheduler(config, shutdown)?;
-        }
         let clients = controller_clients(self.api.clone());
         let informers = self.informers.clone();
         let manager = controller_config(config, &self.pki)?;

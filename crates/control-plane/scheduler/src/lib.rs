@@ -25,7 +25,7 @@ mod workloads;
 
 pub use config::{Config, ConfigError, Error, leader_election};
 pub use extenders::ExtenderConfig;
-pub use resource_metrics::resource_metrics;
+pub use resource_metrics::ResourceMetrics;
 
 use extenders::Extender;
 use futures::future::BoxFuture;
@@ -119,6 +119,7 @@ async fn lead(
     }
     let extenders = config.extenders.into_iter().map(Extender::new).collect::<Result<_, _>>();
     let (nodes, pods) = (informers.get::<Node>(), informers.get::<Pod>());
+    let _reported = config.resource_metrics.report(&pods);
     let pod_groups = config.gang_scheduling.then(|| informers.get::<PodGroup>());
     let recorder =
         |name: &String| (name.clone(), EventRecorder::new(client.clone(), name, "").of(Target::Scheduler));

@@ -1,25 +1,38 @@
 //! The scheduler's `/metrics/resources`: the requests and limits of every pod that has not finished.
 //!
 //! The series are computed from the pod cache during a scrape. As upstream, they follow the spec, also during a resize,
-//! and leave out amounts of zero.
+//! and leave out amounts of zero. Only the leader has them, so that a sum over all schedulers counts each pod once.
 
-use futures::future::BoxFuture;
+use std::sync::{Arc, Weak};
+
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::Pod;
-use isopod_client::Informers;
+use isopod_client::Informer;
 use isopod_metrics::{Exposition, Type};
 use isopod_rules::pod::is_terminal;
 use isopod_scheduler_core::resources::{Resources, pod_limits, pod_requests};
+use parking_lot::Mutex;
 
-/// The body of `/metrics/resources`, once the pod cache has synced.
-pub fn resource_metrics(informers: &Informers) -> BoxFuture<'static, String> {
-    let pods = informers.get::<Pod>();
-    Box::pin(async move {
+/// A handle to the pods of a running scheduler. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct ResourceMetrics(Arc<Mutex<Weak<Informer<Pod>>>>);
+
+impl ResourceMetrics {
+    /// Reports these pods for as long as the result is kept.
+    pub(crate) fn report(&self, pods: &Informer<Pod>) -> Arc<Informer<Pod>> {
+        let pods = Arc::new(pods.clone());
+        *self.0.lock() = Arc::downgrade(&pods);
+        pods
+    }
+
+    /// The body of `/metrics/resources`, once the pod cache has synced. Empty while the scheduler does not lead.
+    pub async fn render(&self) -> String {
+        let Some(pods) = self.0.lock().upgrade().as_deref().cloned() else { return String::new() };
         pods.wait_synced().await;
         let mut page = Page::new();
         pods.store().scan(|pod| page.add(pod)).await;
         page.finish()
-    })
+    }
 }
 
 /// The two families, which are written in one pass.

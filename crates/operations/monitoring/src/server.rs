@@ -12,6 +12,7 @@ use isopod_client::{Api, Change, Client, Informer, Informers, Scope};
 use isopod_component_server::query::query_pairs;
 use isopod_component_server::{ExtraPage, PageRenderer};
 use isopod_controller_manager::OwnerGraph;
+use isopod_scheduler::ResourceMetrics;
 use kube::api::{DeleteParams, PostParams};
 use kube::core::{ApiResource, GroupVersionKind};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -39,8 +40,10 @@ pub struct Config<'a> {
     pub tls_options: &'a isopod_pki::TlsOptions,
     /// Writes the objects.
     pub admin: Client,
-    /// The scheduler's informers, which have its identity.
-    pub scheduler: Informers,
+    /// A client with the scheduler's identity.
+    pub scheduler: Client,
+    /// The scheduler's pods.
+    pub resource_metrics: ResourceMetrics,
     /// The garbage collector's graph.
     pub owner_graph: OwnerGraph,
     /// Where flags make the scheduler listen itself, instead of on loopback.
@@ -54,7 +57,7 @@ pub fn start(config: Config<'_>, informers: &Informers, shutdown: &CancellationT
     let credentials = Credentials::new(config.tls, config.tls_options)?;
     let (mut loopback, mut published) = (Vec::new(), Vec::new());
     for (component, client, page, own) in [
-        (SCHEDULER, config.scheduler.client(), resources(config.scheduler), config.scheduler_address),
+        (SCHEDULER, config.scheduler, resources(config.resource_metrics), config.scheduler_address),
         (
             CONTROLLER_MANAGER,
             informers.client(),
@@ -91,10 +94,10 @@ pub fn start(config: Config<'_>, informers: &Informers, shutdown: &CancellationT
 }
 
 /// The scheduler's `/metrics/resources`.
-pub fn resources(informers: Informers) -> ExtraPage {
+pub fn resources(metrics: ResourceMetrics) -> ExtraPage {
     let render: PageRenderer = Arc::new(move |_: &str| {
-        let metrics = isopod_scheduler::resource_metrics(&informers);
-        Box::pin(async move { tokio::time::timeout(RETRY, metrics).await.ok() })
+        let metrics = metrics.clone();
+        Box::pin(async move { tokio::time::timeout(RETRY, metrics.render()).await.ok() })
     });
     ExtraPage { path: "/metrics/resources", content_type: isopod_metrics::CONTENT_TYPE, render }
 }

@@ -31,6 +31,8 @@ pub struct Config {
     pub backoff: Backoff,
     /// Feature gate `GangScheduling`: the pods of a gang are scheduled together or not at all.
     pub gang_scheduling: bool,
+    /// Where `/metrics/resources` finds the pods.
+    pub resource_metrics: crate::ResourceMetrics,
 }
 
 impl Default for Config {
@@ -42,6 +44,7 @@ impl Default for Config {
             extenders: Vec::new(),
             backoff: Backoff::default(),
             gang_scheduling: false,
+            resource_metrics: crate::ResourceMetrics::default(),
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Tests that the scheduler exports upstream's metric names.
 
 use crate::{Cluster, object};
+use isopod_scheduler::{Config, ResourceMetrics, leader_election};
 use kube::api::PostParams;
 use serde_json::json;
 use std::time::Duration;
@@ -46,10 +47,34 @@ async fn attempts_extension_points_and_plugins_are_counted() {
         !render_metrics().contains("\nscheduler_preemption_attempts_total 0\n"),
         "a search without victims counts"
     );
-    let informers = isopod_client::Informers::new(cluster.client.clone(), stop.clone());
-    let resources = isopod_scheduler::resource_metrics(&informers).await;
-    let waits = r#"node="",pod="waits",priority="0",resource="cpu",scheduler="measured",unit="cores"} 9"#;
-    assert!(resources.contains(waits), "{resources}");
     stop.cancel();
+    cluster.server.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_leader_reports_the_resources_of_pods() {
+    let cluster = Cluster::start().await;
+    cluster.pod("waits", json!({}), "9").await;
+    let start = |identity| {
+        let config = Config { leader_elect: Some(leader_election(identity)), ..Config::default() };
+        (config.resource_metrics.clone(), cluster.schedule_with(config))
+    };
+    let until_reports = async |metrics: &ResourceMetrics, is_expected: bool| {
+        let waits = r#"node="",pod="waits",priority="0",resource="cpu",scheduler="default-scheduler",unit="cores"} 9"#;
+        let reached = async {
+            while metrics.render().await.contains(waits) != is_expected {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(60), reached).await.unwrap();
+    };
+    let (first, stop_first) = start("first");
+    until_reports(&first, true).await;
+    let (second, stop_second) = start("second");
+    assert_eq!(second.render().await, "");
+    stop_first.cancel();
+    until_reports(&second, true).await;
+    until_reports(&first, false).await;
+    stop_second.cancel();
     cluster.server.stop();
 }

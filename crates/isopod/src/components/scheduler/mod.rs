@@ -58,7 +58,7 @@ pub(crate) async fn run(flags: Flags) -> Result<()> {
             .await?;
     until_signal(async |shutdown| {
         let informers = Informers::new(client.clone(), shutdown.clone());
-        let page = isopod_monitoring::server::resources(informers.clone());
+        let page = isopod_monitoring::server::resources(config.resource_metrics.clone());
         flags
             .settings
             .serving
