@@ -2,6 +2,7 @@
 //!
 //! An owner loses its `orphan` finalizer even if some resource cannot be listed. A dependent that the informer of that
 //! resource reports later has an absent owner, and would be collected although the user asked to keep it.
+//! The owners are only kept in memory, so such a dependent is still collected if the collector restarts first.
 
 use std::collections::{BTreeMap, VecDeque};
 

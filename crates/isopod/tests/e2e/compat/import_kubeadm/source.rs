@@ -1,4 +1,7 @@
 //! The cluster to import: upstream's control plane, etcd and kubelet on containerd, as `kubeadm init` sets them up.
+//!
+//! It is a single node without KMS. Its local-path volume is created without the provisioner, and CoreDNS and
+//! kube-proxy are placeholders.
 
 use crate::compat::kubeadm::machine::{Machine, tool};
 use crate::database::image::postgres;

@@ -1,4 +1,6 @@
 //! `isopod import k3s`, from files that are laid out as k3s' source defines them. See [`source`] for what wrote them.
+//!
+//! Only the SQLite database is imported. For the embedded etcd and a snapshot of it, the test checks only the plan.
 
 pub(super) mod containerd;
 pub(super) mod programs;
