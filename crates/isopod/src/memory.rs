@@ -3,6 +3,8 @@
 //! mimalloc purges freed pages only while threads allocate, so a process that falls idle would keep its peak. A worker
 //! that is about to sleep checks whether the process has worked since the last release, and if so wakes a task that
 //! releases memory as soon as the process is quiet. An idle process has no timer for this.
+//!
+//! Not all memory returns after workloads are deleted: a few long-lived allocations keep mostly empty pages in use.
 #![allow(unsafe_code, reason = "mimalloc's Rust crate does not export mi_collect")]
 
 use std::cell::Cell;
