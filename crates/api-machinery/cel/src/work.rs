@@ -1,4 +1,7 @@
 //! Resource accounting for an evaluation: its cost, and the data it has traversed and retained.
+//!
+//! Upstream limits only the cost. Here an evaluation that traverses more than a few hundred megabytes exceeds its
+//! budget too, which bounds CPU time and memory.
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -1,6 +1,9 @@
 //! Pruning: drops fields that the schema does not declare, wherever the object comes from.
 //!
 //! Matches upstream's `pkg/apiserver/schema/pruning` and `defaulting/prunenulls`.
+//!
+//! Unlike in Go, a whole float above 2^53 and a very small float in a custom resource are written as `serde_json`
+//! spells them. Their values are the same.
 
 use isopod_api::Value;
 

@@ -1,4 +1,7 @@
 //! Query parameters: the options of list, watch and write requests.
+//!
+//! Unlike upstream, a parameter with a semicolon or an invalid escape is read literally and not dropped, since a
+//! dropped selector would select everything.
 
 use std::num::{IntErrorKind, ParseIntError};
 

@@ -5,6 +5,9 @@
 //! requires feature gates for some versions; here they are not needed.
 //!
 //! Objects of disabled resources stay in the store, and the server still uses those it needs, such as roles and quotas.
+//!
+//! Unlike upstream, an API version of another release is logged and is no error, so that flags that were written for
+//! other releases keep working.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

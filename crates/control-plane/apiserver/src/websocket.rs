@@ -4,7 +4,8 @@
 //! as any stream, such as permits and the audit record, and then [starts](start) sending it. Client messages are
 //! discarded.
 //!
-//! Unlike upstream, a watch needs no `Origin` header, and of several subprotocols it takes the first.
+//! Unlike upstream, a watch needs no `Origin` header, and of several subprotocols it takes the first. Only browsers
+//! send `Origin`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

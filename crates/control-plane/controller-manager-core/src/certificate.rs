@@ -2,6 +2,8 @@
 //!
 //! Signers, their rules and the retention times match upstream. Approval of kubelet serving certificates, which is
 //! manual upstream, is in `kubelet_serving`.
+//!
+//! There is no signer for `kubernetes.io/legacy-unknown`, since the v1 API does not allow that name.
 
 use std::net::IpAddr;
 use std::time::Duration;

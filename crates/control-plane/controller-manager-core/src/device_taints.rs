@@ -2,6 +2,9 @@
 //!
 //! A taint comes from the device's ResourceSlice or from a DeviceTaintRule. Matches upstream's
 //! pkg/controller/devicetainteviction, except that pods that have finished are not deleted.
+//!
+//! Pods that use the device as an extended resource are evicted too, which upstream leaves running on the tainted
+//! device.
 
 pub mod rules;
 

@@ -2,6 +2,8 @@
 //!
 //! On eviction the API server decrements the allowed disruptions and records the pod. This controller allows more only
 //! once those pods are terminating. Matches upstream's pkg/controller/disruption.
+//!
+//! A terminating pod whose controller is gone is ignored. Upstream blocks all evictions until that pod is gone.
 
 mod pod;
 

@@ -3,6 +3,9 @@
 //! Pods are deleted first and everything else only once they are gone, so that objects that protect pods, such as
 //! NetworkPolicies, outlive them. Matches upstream's pkg/controller/namespace/deletion, including conditions and
 //! messages, except that Jobs do not wait for the stopped pods that they hold.
+//!
+//! Unlike upstream, `NamespaceContentRemaining` is True while pods remain, so that it shows what blocks the deletion.
+//! The other objects also stay while the pods cannot be listed or deleted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

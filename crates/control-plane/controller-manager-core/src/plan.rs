@@ -3,6 +3,10 @@
 //! A [`Plan`] is a value. Its steps run in order. A failed action that is not tolerated aborts the plan, but a
 //! [`Step::Regardless`], a [`Step::Status`] and the continuation (`then`) still run, so a failure never suppresses the
 //! status update.
+//!
+//! Unlike upstream, a batch of creations ends when a terminating namespace refuses one, instead of sending a request
+//! for every missing pod. A pod that was already gone gets no `SuccessfulDelete` event, since the controller did not
+//! delete it.
 
 mod action;
 mod invariants;

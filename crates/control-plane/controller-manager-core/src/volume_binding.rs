@@ -3,6 +3,10 @@
 //! Binding takes one write at a time: the PV references the PVC, the PVC references the PV, then the PV and last the
 //! PVC become Bound. Every step derives from stored state, so an interrupted binding resumes. Matches upstream's
 //! pkg/controller/volume/persistentvolume; provisioners, including the built-in one, create and delete the volumes.
+//!
+//! Unlike upstream, a bound PVC whose PV names it without a UID is bound again instead of becoming Lost, so that
+//! reapplying a PV's manifest does no harm. A PV that is pre-bound to a PVC wins even over a free one with fewer access
+//! modes, since it is reserved for that PVC.
 
 mod pending;
 pub mod recycle;

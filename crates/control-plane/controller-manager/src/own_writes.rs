@@ -2,6 +2,9 @@
 //!
 //! Until a write reaches the cache, the controller would read stale state: a Job that it has already recorded would
 //! look as if someone else had created it. This is upstream's `StaleControllerConsistency*` feature.
+//!
+//! Unlike upstream, a workload whose status update shows that it has been deleted is not reconciled until the cache
+//! drops it. Its pods would otherwise be created and garbage collected in a loop.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Nominated pods: pods that wait for preemption to free a node.
+//!
+//! The required anti-affinity of a nominated pod always keeps pods of equal or lower priority off its node. Upstream
+//! often skips that check, so the replacements of the victims can take the node again and again.
 
 use crate::{NodeInfo, PodInfo};
 use std::collections::HashMap;

@@ -2,6 +2,9 @@
 //!
 //! On each candidate node, all lower-priority pods are removed in simulation; then as many as possible are reprieved,
 //! the most important first. The node whose victims cost least wins.
+//!
+//! Unlike upstream, a PodDisruptionBudget with an empty selector protects all pods of its namespace, and a pod without
+//! labels can be protected too. The eviction API reads a budget in the same way (kubernetes#141785).
 
 use crate::framework::Profile;
 use crate::schedule::{Checks, FitError, summary};

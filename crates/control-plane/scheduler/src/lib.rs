@@ -2,6 +2,9 @@
 //!
 //! One loop schedules pods sequentially; bindings and evictions run concurrently with it. A scheduled pod counts
 //! against its node immediately (it is "assumed") and is removed again if its binding fails.
+//!
+//! Unlike upstream's, its events go through the core API, so they have `firstTimestamp` and `count` instead of
+//! `eventTime` and `series`. Both APIs serve the same events.
 
 mod bind_retries;
 mod binding_conditions;

@@ -1,4 +1,7 @@
 //! `--feature-gates` for all components: the upstream gates that can be toggled, and the handling of the rest.
+//!
+//! Unlike upstream, a change of a locked gate, or a gate of another Kubernetes release, is logged and is no error, so
+//! that flags that were written for other releases keep working.
 
 use anyhow::{Context, Result, bail};
 use isopod_api::release::{Gate, GateSpec, Release, Selection, Stage};

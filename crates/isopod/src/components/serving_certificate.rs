@@ -1,7 +1,7 @@
 //! The serving certificate of a standalone component, chosen as upstream does.
 //!
 //! `--tls-cert-file` comes first, then the pair in `--cert-dir`. A missing pair is generated and self-signed. Unlike
-//! upstream, the API server has no default directory.
+//! upstream, the API server has no default directory, since isopod writes only to paths that a flag names.
 
 use anyhow::{Context, Result, bail};
 use isopod_cli::tls_files::TlsFile;

@@ -2,6 +2,8 @@
 //! those of k3s's `config.yaml`.
 //!
 //! As in k3s, the files in `FILE.d` are read after it. A key replaces that of an earlier file, unless it ends in `+`.
+//!
+//! k3s skips unknown keys. Here they prevent startup, so that a typo cannot disable a setting.
 
 use super::{ComponentFlags, NodeFlags, ServerArgs, k3s_variables};
 use crate::components::upstream::k3s::{self, K3sFlags};

@@ -1,5 +1,6 @@
 //! k3s's `K3S_…` variables. They rank below everything else: the command line, the configuration file, and the flags
-//! and the node name of the last start. A variable is never remembered.
+//! and the node name of the last start. A variable is never remembered. So one that is left over from k3s cannot change
+//! a setting of an existing cluster.
 
 use super::config_file::{NodeCommand, parse};
 use crate::components::upstream::k3s::K3sFlags;

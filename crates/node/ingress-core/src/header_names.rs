@@ -3,6 +3,9 @@
 //! CGI, PHP and WSGI turn header names into variables, so `X_Real_Ip` and `X.Real.Ip` are other spellings of
 //! `X-Real-Ip` there. Like nginx, an Ingress drops all such names by default. Gateway API routes pass them on, as Envoy
 //! does, since gRPC metadata has them. No rule passes on another spelling of a header that the proxy is responsible for.
+//!
+//! Headers that describe the client, including `X-Original-Forwarded-For`, are removed unless the proxy sets them,
+//! since a client could otherwise forge its address or certificate.
 
 use crate::client::Client;
 use http::{HeaderMap, HeaderName};

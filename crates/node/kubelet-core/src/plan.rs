@@ -6,6 +6,9 @@
 //! [`crate::terminate`] handles terminating pods.
 //!
 //! Unlike upstream, images are inspected or pulled while the sandbox and volumes are still being set up.
+//!
+//! If a reboot interrupts a pod with `restartPolicy: Never` after one container has ended and before the next has
+//! started, the pod starts again from its first init container. Upstream leaves such a pod Pending.
 
 mod invariants;
 mod running;

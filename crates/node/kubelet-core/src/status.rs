@@ -2,6 +2,10 @@
 //!
 //! Fields of other writers (nominated node, resource claims, other conditions) are carried over from `previous`.
 //! Timestamps change only with the state they describe, so equal states give equal statuses.
+//!
+//! Unlike upstream, a pod that the kubelet evicts, preempts or stops for a node shutdown is Failed even if its
+//! containers exit with 0, so that a Job does not count interrupted work as done. A running pod that a restarted
+//! kubelet rejects becomes Failed only once its containers have stopped, so that it never runs beside its replacement.
 
 use isopod_api::view::View;
 use isopod_api::view::core::{

@@ -2,6 +2,9 @@
 //!
 //! The Node authorizer allows only single-object reads, and a watch delivers updates to running pods without polling.
 //! The watch of an immutable object ends after the first read.
+//!
+//! A watched change reaches volumes within milliseconds, where upstream takes up to a minute but does not guarantee
+//! that.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;

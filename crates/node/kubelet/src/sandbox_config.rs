@@ -1,4 +1,7 @@
 //! The CRI configuration of a pod's sandbox.
+//!
+//! Unlike upstream, a missing `/etc/resolv.conf` counts as empty, so that pods can start on a host without a DNS
+//! configuration.
 
 use std::io::{ErrorKind, Read};
 use std::path::Path;

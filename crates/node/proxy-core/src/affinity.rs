@@ -2,6 +2,10 @@
 //!
 //! The kernel fills the `affinity-PROTOCOL` maps itself, so they must be read back ([`crate::netlink::get_affinity`])
 //! and compared with the current endpoints.
+//!
+//! Affinity is kept for each address and port of a Service, as in upstream's IPVS mode; upstream's nftables mode shares
+//! it between the cluster IP, the node port and the external IPs. All Services can thus share one bounded map and a few
+//! chains, so that a change of a Service changes only map elements.
 
 use crate::frontends::Frontend;
 use crate::input::Protocol;

@@ -1,6 +1,9 @@
 //! Computes which endpoints each frontend of a Service offers to which clients on this node, for all proxy backends.
 //!
 //! The nftables backend turns this into elements ([`crate::plan`]), and the userspace backend into a [`crate::Policy`].
+//!
+//! Unlike upstream, `loadBalancerSourceRanges` with ranges of only one IP family block all traffic of the other, so
+//! that an allowlist fails closed.
 
 use crate::chains::FrontendKind;
 use crate::endpoints::{Selection, select};

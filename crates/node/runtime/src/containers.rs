@@ -2,6 +2,9 @@
 //!
 //! CreateContainer prepares the root filesystem and `config.json`. The OCI runtime creates the container only when it
 //! is started, so that its failures are reported by StartContainer, where the kubelet expects them.
+//!
+//! If a creation fails and removing its files fails too, they stay until the runtime's next start, since there is no
+//! record from which to retry the removal.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

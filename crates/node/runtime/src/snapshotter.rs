@@ -3,6 +3,9 @@
 //! A store that has layers keeps its format. An empty one gets the first that works in a trial mount: the name of a
 //! filesystem does not tell whether it can hold an overlay, since that depends on its version, its options and the
 //! user namespace. The native snapshotter reads every format.
+//!
+//! A container's writable layer is a `volatile` overlay, as with CRI-O, since it is discarded after a power failure in
+//! any case. `fsync` there does not wait for the disk, and keeps failing after a write error of the disk.
 
 use std::ffi::OsStr;
 use std::fs::File;

@@ -1,4 +1,7 @@
 //! The CPU weight of a cgroup. The kubelet sets it for pods and the runtime for containers, on one scale.
+//!
+//! One CPU has the weight 100, that of a default cgroup of the host. Upstream's kubelet and older versions of runc give
+//! it 39.
 
 /// `cpu.weight` (v2) for `cpu.shares` (v1), as OCI runtimes have converted it since 2025.
 #[must_use]

@@ -1,4 +1,7 @@
 //! The cryptography of every TLS connection: *ring*'s cipher suites, with the keys, signatures and curves of Go.
+//!
+//! Unlike in Go, signatures on P-224 are not verified and post-quantum key exchange is not offered, because the
+//! cryptography libraries in use implement neither.
 
 use std::sync::{Arc, LazyLock};
 

@@ -3,6 +3,9 @@
 //! The files are checked when the value is used, at most once a second, so a value that is not in use costs nothing.
 //! They are compared by content, since two writes can leave the same size and modification time. Files that fail to
 //! load, as they may while they are replaced, leave the previous value in use.
+//!
+//! Unlike upstream, this includes etcd's CA files, `--root-ca-file`, and the CAs of kubeconfigs, webhooks, OIDC and
+//! kubelets, so that a CA can be replaced without restarts.
 
 use std::fmt::Display;
 use std::fs::File;

@@ -1,4 +1,7 @@
 //! The quantity library.
+//!
+//! Unlike upstream, `isInteger()` and `asInteger()` depend on the value and not on its spelling, so that equal
+//! quantities behave alike: `1000m` is 1.
 
 use std::cmp::Ordering;
 

@@ -2,6 +2,9 @@
 //!
 //! Matches upstream's `pkg/apiserver/schema/cel`. A CRD is rejected if a rule does not compile or its estimated cost is
 //! too high. [`Rules::validate`] evaluates the rules on an object.
+//!
+//! Unlike upstream, a rule that cannot be evaluated on an unchanged value, or a stored rule that does not compile, does
+//! not block an update, so that the object can always be repaired and deleted.
 
 mod path;
 mod run;

@@ -1,4 +1,7 @@
 //! AlwaysPullImages: every pod pulls its images, so that it cannot use one that another tenant's credentials pulled.
+//!
+//! If a webhook reverts the `imagePullPolicy`, the request gets 403 and not upstream's 500: it is denied, and the
+//! server has not failed.
 
 use isopod_api::field::{Error, aggregate};
 use isopod_api::status::Status;

@@ -2,6 +2,8 @@
 //!
 //! Implements the `audit.k8s.io/v1` `Policy`: the first matching rule applies, and unmatched requests are not logged.
 //! In addition, bodies that contain live credentials are never logged, regardless of policy ([`carries_credentials`]).
+//!
+//! Unlike upstream, an unknown field in a policy is an error, so that a typo cannot widen a rule or disable auditing.
 
 use isopod_api::identity::UserInfo;
 use isopod_api::{Value, yaml};

@@ -5,6 +5,14 @@
 //! [`Strategy::DEFAULT`]. To add a kind's rules, add a file and a line here. A strategy's functions take a
 //! [`isopod_api::Value`] and read it through the views of [`isopod_api::view`], so the compiler checks field names. The
 //! paths of selectable fields are strings.
+//!
+//! Some kinds have more selectable fields than upstream's, such as `spec.storageClassName` of PersistentVolumes and
+//! `spec.parentRef.*` of IPAddresses, so that clients can filter on the server.
+//!
+//! Validation errors have upstream's status code, field and reason, which are what programs read. They show an invalid
+//! list or object as the client sent it and not as upstream's internal type, and a few are worded differently. They
+//! keep the index of a list item where upstream omits it, as in `downwardAPI.items[0].path`, to show which item is
+//! invalid.
 
 mod base64;
 mod bounds;

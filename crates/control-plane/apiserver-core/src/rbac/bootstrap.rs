@@ -1,6 +1,11 @@
 //! The default roles and bindings.
 //!
 //! `bootstrap.txt` lists the roles of upstream's bootstrap policy; the bindings are derived from them here.
+//!
+//! Unlike upstream, nodes may read all Services, EndpointSlices, Nodes, Namespaces and NetworkPolicies, because an
+//! agent's kube-proxy and NetworkPolicy enforcement use the node's identity. The node controller may read Leases from
+//! v1.36, a release before upstream's, since existing clusters have that rule. The ResourceClaim controller may read
+//! ResourceClaimTemplates, so that it can run under its own identity as well as under the shared one.
 
 use isopod_api::release::{self, Gate, Release};
 use isopod_api::view::View as _;

@@ -3,6 +3,9 @@
 //! The server trusts `X-Remote-*` headers because of the proxy client certificate, so the client's own identity headers
 //! and credentials are never forwarded. As in upstream, redirects are not passed back. A path that the server could
 //! interpret differently from the authorizer is rejected.
+//!
+//! Servers are always called at their endpoints, as with upstream's `--enable-aggregator-routing`, so that the API
+//! server needs no kube-proxy.
 
 use std::sync::Arc;
 use std::time::Duration;

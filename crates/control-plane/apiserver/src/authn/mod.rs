@@ -3,6 +3,9 @@
 //! Authenticators run in upstream's order: front-proxy headers, client certificate, bearer token (service account, web
 //! console, bootstrap, OIDC or webhook). A request without credentials is anonymous and may access only the health,
 //! version and issuer discovery endpoints.
+//!
+//! Unlike upstream, that holds even if RBAC grants anonymous users more, so that a careless role binding exposes
+//! nothing.
 
 mod bearer;
 mod binding;

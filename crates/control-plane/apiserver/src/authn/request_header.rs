@@ -2,6 +2,9 @@
 //!
 //! The headers are trusted only on connections with a client certificate signed by the front-proxy CA. Otherwise they
 //! are ignored, and they never reach an extension API server unchecked.
+//!
+//! Unlike upstream, `X-Remote-Uid` is read by default, so that extension API servers get the user's UID. A front proxy
+//! must therefore remove that header from its clients' requests.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,8 @@
 //!
 //! Claims match upstream's. A token bound to a pod, Secret or node becomes invalid at most 60 seconds after deletion of
 //! the object was requested, and immediately once the object is gone or replaced by another of the same name.
+//!
+//! A token stops working at its stated expiry time, without upstream's minute of leeway.
 
 use std::sync::Arc;
 

@@ -3,6 +3,8 @@
 //! Such an object never counts as absent, since clients delete or re-create what a list leaves out. As in upstream, a get
 //! of it fails, and so does a list or a watch with initial events that could include it. Other namespaces and other
 //! objects by name are served.
+//!
+//! Unlike upstream, deleting such an object needs no feature gate, so that recovery needs no restart.
 
 use std::sync::Arc;
 

@@ -2,6 +2,9 @@
 //!
 //! A kind is served before its CRD becomes `Established`, so a client that waits for the condition can create objects
 //! immediately. All API servers on a store do this work; the first one writes the status.
+//!
+//! Upstream serves a kind as soon as its names are accepted. Here it is served from the moment at which discovery lists
+//! it.
 
 mod cleanup;
 mod kind;

@@ -1,4 +1,7 @@
 //! Aggregated discovery: everything in one document, with an ETag.
+//!
+//! Unlike upstream, the verbs and subresources of custom resources are sorted, and a `responseKind` always has its
+//! group and version. The meaning is the same.
 
 use std::collections::{BTreeMap, HashMap};
 

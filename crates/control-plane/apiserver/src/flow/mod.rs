@@ -5,6 +5,9 @@
 //! others, and a request that finds a free seat costs one short lock. As in upstream, lists and the initial events of
 //! watches hold their seats while they are [produced](streaming), and container streams and proxied requests hold none.
 //! The built-in configuration applies until [`configure::keep`] has read the stored one.
+//!
+//! Upstream can turn API Priority and Fairness off, and isopod cannot. Limits on in-flight requests that add up to 0,
+//! as test tools pass them, therefore mean that requests are not limited.
 
 pub(crate) mod brake;
 pub(crate) mod configure;

@@ -1,6 +1,8 @@
 //! Routes an authorized request to its handler.
 //!
 //! Handler futures are boxed at dispatch; otherwise every request would carry and copy the size of the largest one.
+//!
+//! Unlike upstream, reviews such as a TokenReview get no `managedFields`, since they are never stored.
 
 mod write;
 

@@ -1,4 +1,7 @@
 //! The request metrics of one resource: counts, latencies, response sizes and open streams.
+//!
+//! Unlike upstream's, `apiserver_response_sizes` leaves out the objects that components in this process list and watch,
+//! since those are shared in memory and never encoded.
 
 use isopod_metrics::{Exposition, Type};
 use parking_lot::Mutex;

@@ -2,6 +2,11 @@
 //!
 //! One task runs a connection and sends its responses, so everything that is ready, such as the events of a hundred
 //! watches, goes out in one write. Requests that do more than copy bytes from the cache get their own task.
+//!
+//! Unlike upstream, a URL is limited to 64 KiB and not 1 MiB, because the HTTP library refuses a longer one before a
+//! handler sees it. An HTTP/1 header that is folded over several lines gets 400, since proxies disagree on such
+//! headers, which allows request smuggling. Too many headers get 431, since each takes memory before the client is
+//! authenticated.
 #![allow(clippy::disallowed_types, reason = "only its tests connect")]
 
 use futures::future::BoxFuture;

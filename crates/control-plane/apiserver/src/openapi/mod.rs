@@ -2,6 +2,15 @@
 //!
 //! Documents are large and rarely read, so each is assembled from [`parts`] on demand, one at a time. ETags depend only
 //! on the API version and the CRDs, so a client with a current copy never causes a document to be built.
+//!
+//! The documents serve to describe resources, whose schemas are upstream's; client libraries are generated from
+//! upstream's published documents. So these omit `x-kubernetes-unions`, the `HEAD` and `OPTIONS` methods of proxy
+//! subresources, and the paths of discovery, `/version` and the deprecated `/watch/`. They declare `Status` as the
+//! response of every delete, and define the option types of `exec` and similar subresources. Each group's document has
+//! all of `meta/v1`, and `DeleteOptions` and `WatchEvent` are named only in served versions.
+//!
+//! The descriptions of operations, parameters, list kinds and table columns are isopod's own, because `k8s-openapi` has
+//! only upstream's descriptions of types and fields.
 
 mod custom;
 mod gnostic;

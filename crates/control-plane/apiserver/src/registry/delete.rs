@@ -3,6 +3,9 @@
 //! An object is removed immediately unless it has a grace period (pods on a node) or finalizers. In that case it gets a
 //! `deletionTimestamp` and is removed when neither remains. As in upstream, a pod is marked even if its grace period is
 //! zero, so that watchers can tell a forced deletion.
+//!
+//! In a deletecollection, admission sees each object's name. Upstream passes an empty one, which bypasses a policy that
+//! protects an object by `resourceNames` or `request.name`.
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use isopod_api::release::changes::requests::CRD_PRECONDITION_IN_LOWER_CASE;

@@ -1,4 +1,7 @@
 //! Patch: JSON, merge, strategic merge; server-side apply is in [`crate::apply`].
+//!
+//! A server-side apply with a scalar of the wrong type gets 400, or 422 for a custom resource. Upstream's 500 would
+//! make clients retry what is their own error.
 
 use isopod_api::codec::{self, DecodeError, Decoded, FieldValidation, MediaType};
 use isopod_api::release::changes::requests::PATCH_SYNTAX_IS_CHECKED_FIRST;

@@ -1,4 +1,7 @@
 //! Converts between a scalable object and its `autoscaling/v1` Scale.
+//!
+//! Unlike upstream, a Scale may omit its name, which the URL has. Its labels and annotations are ignored, since only
+//! the replica count is stored.
 
 use isopod_api::Value;
 use isopod_api::field::{Error, Path};

@@ -5,6 +5,9 @@
 //!
 //! As in upstream, an update starts from the cached object, and the transaction's comparison finds a stale one. An
 //! update that fails or changes nothing reaches no transaction, so it reads the store to confirm that result.
+//!
+//! Unlike upstream, an update that changes no field is not written even if the stored bytes are formatted differently,
+//! such as in another key order. Objects that another API server stored thus keep their resourceVersion.
 
 use isopod_api::Value;
 use isopod_api::field::{Error, Path};

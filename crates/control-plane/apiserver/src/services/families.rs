@@ -2,6 +2,9 @@
 //!
 //! Matches `initIPFamilyFields` in upstream's pkg/registry/core/service/storage/alloc.go. Fields that an update omits,
 //! or drops through its policy, are handled earlier in `isopod_apiserver_core::kinds::service`.
+//!
+//! Unlike upstream, an update of a headless Service that omits `ipFamilies` keeps their order, so that the Service's
+//! primary family does not change.
 
 use isopod_api::field::{Error, ErrorList, Path};
 use isopod_api::view::core::{IPFamily, IPFamilyPolicy, ServiceSpec};

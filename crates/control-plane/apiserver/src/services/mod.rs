@@ -2,6 +2,9 @@
 //!
 //! Allocation runs before validating admission, which sees the values, and is rolled back if the write fails. Values
 //! that a Service no longer uses are released after the write. A repair loop fixes what a crash in between leaves.
+//!
+//! Unlike upstream, a new Service may use one node port for a TCP port and a UDP port that have different port numbers.
+//! Upstream allows that only in an update.
 
 pub(crate) mod addresses;
 pub(crate) mod families;

@@ -2,6 +2,9 @@
 //! whose IP is not reserved for them. What it finds wrong with a Service is reported as an Event.
 //!
 //! Besides the rounds over all allocations, an IPAddress that is changed or deleted is checked at once.
+//!
+//! Only the rounds find leaks, since creating a Service sets no timer. A leaked IPAddress is therefore released after
+//! six to nine minutes, and not after upstream's one minute.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

@@ -1,4 +1,7 @@
 //! `pods/binding`, and `bindings`: a scheduler assigns a pod to a node.
+//!
+//! An invalid Binding is the client's error, and gets 422 where upstream returns 500. Unlike upstream, it cannot give a
+//! pod invalid labels.
 
 use std::sync::Arc;
 

@@ -1,4 +1,8 @@
 //! `pods/log`, `pods/exec`, `pods/attach` and `pods/portforward`, proxied to the kubelet of the pod's node.
+//!
+//! Unlike upstream, a kubelet is called at an IP address rather than a host name, so that node names need not resolve
+//! in DNS. Its certificate is always verified, even if a request for logs asks to skip that. The `stream` parameter of
+//! logs needs no feature gate, since isopod's kubelet implements it.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -10,6 +10,10 @@
 //!
 //! In-tree volume types are handled by the CSI drivers they were migrated to. For an inline volume, which has no
 //! PersistentVolume (PV), the VolumeAttachment carries the equivalent PV spec.
+//!
+//! Unlike upstream, a ReadWriteOnce volume whose attachment to one node is failing is not attached to another, since
+//! the first attachment may still succeed. A VolumeAttachment whose PV was deleted is removed once its node stops using
+//! the volume, even after a restart of the controller; it would otherwise stay forever.
 
 mod volume;
 

@@ -3,6 +3,11 @@
 //!
 //! A Job's name derives from its scheduled time, so one time never creates two Jobs.
 //! Matches upstream's pkg/controller/cronjob.
+//!
+//! Unlike upstream, a running Job that a lost status update left out of `status.active` is added again, even after the
+//! next scheduled time, and failed deletions of old Jobs are retried. So failed writes have no lasting effect. A Job
+//! that the CronJob no longer controls leaves `status.active`, so that an orphan cannot block `concurrencyPolicy:
+//! Forbid`.
 
 #[cfg(test)]
 mod tests;

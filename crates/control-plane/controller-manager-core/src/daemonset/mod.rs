@@ -2,6 +2,11 @@
 //!
 //! The scheduler binds the pods; each has a node affinity for the name of its node.
 //! Matches upstream's pkg/controller/daemon.
+//!
+//! Upstream delays the replacement of every failed pod, by up to 15 minutes. Here the back-off is that of ReplicaSets,
+//! so a pod that had started and is at least 10 s old is replaced at once. Also unlike upstream, an adopted revision is
+//! labelled with its hash, since its name can be too long for a label, and the status follows a change of a node's
+//! NoSchedule taint without waiting for a pod to change.
 
 mod pod;
 mod revisions;

@@ -3,6 +3,12 @@
 //! A pass works on copies of the Deployment and its ReplicaSets. Each object that changed gets one write at the end, so
 //! a pass never conflicts with itself. Pods are left to their ReplicaSets.
 //! Matches upstream's pkg/controller/deployment; a hash collision is detected when the create request fails.
+//!
+//! Unlike upstream, the replica counts and `observedGeneration` are updated even if the new ReplicaSet cannot be
+//! created, so that an exceeded quota cannot hide an outage. A rollout counts at most `spec.replicas` available pods
+//! for each ReplicaSet, so that it does not exceed `maxUnavailable`. Proportional scaling removes the whole excess over
+//! `replicas` plus `maxSurge` and enlarges no ReplicaSet meanwhile, where upstream can further enlarge an old one that
+//! was scaled up by hand.
 
 mod conditions;
 mod revisions;

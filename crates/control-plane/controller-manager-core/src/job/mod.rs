@@ -4,6 +4,10 @@
 //! removed, and then the UID is replaced by a counter increment. A crash between these steps neither loses a pod nor
 //! counts it twice. A pod that the controller deletes because the Job is suspended, scaled down or has succeeded loses
 //! its finalizer first and is not counted. Matches upstream's pkg/controller/job.
+//!
+//! Unlike upstream, `status.active` counts the running pods during a back-off instead of being 0. The failure policy
+//! ignores pods that the controller removed, so that suspending a Job cannot fail it. `FailureTarget` is recorded even
+//! if a pod cannot be deleted, so that the failure stays recorded if the pod that caused it disappears.
 
 mod backoff;
 mod indexes;

@@ -3,6 +3,9 @@
 //! The eviction time derives from the taint's `timeAdded`, or from the controller's start if that is later.
 //! Matches upstream's pkg/controller/tainteviction: a scheduled eviction can be cancelled, but not postponed.
 //! Unlike there, a shorter toleration hastens it.
+//!
+//! Also unlike upstream, the Node is read from the API server before a pod is deleted, so that a stale cache cannot
+//! cause an eviction for a taint that has been removed.
 
 use std::time::Duration;
 

@@ -1,4 +1,7 @@
 //! Taints derived from node conditions, and the deprecated labels derived from the stable ones.
+//!
+//! Unlike upstream, a node that is Ready again loses its NoSchedule and NoExecute taints in one write, so that no pod
+//! is scheduled there only to be evicted by a remaining taint.
 
 use std::collections::BTreeMap;
 

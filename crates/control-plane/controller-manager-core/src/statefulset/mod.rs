@@ -2,6 +2,10 @@
 //!
 //! Invariant under `OrderedReady`: the controller causes at most one pod to be missing, unready or terminating.
 //! Matches upstream's pkg/controller/statefulset.
+//!
+//! Unlike upstream, `currentRevision` advances when all updated pods are available, not when they are ready, since an
+//! update is not complete before `minReadySeconds` has passed. With a `partition` above 0, it stays while the set has
+//! no replicas (kubernetes#121534).
 
 pub mod pod;
 mod revisions;

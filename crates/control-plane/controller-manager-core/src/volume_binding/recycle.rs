@@ -2,6 +2,9 @@
 //! Available again.
 //!
 //! The pod is annotated with the UID of the PVC whose data it removes, so that its result counts for that release only.
+//!
+//! Since the policy is deprecated, upstream's `--pv-recycler-*` flags are ignored, and the pod's events are not copied
+//! to the PV.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! Relates a change of an owned object to its owner's key and expectations.
+//!
+//! A deletion meets its owner's expectation even if the object has just lost its owner reference. Upstream's ReplicaSet
+//! controller ignores the deletion of an orphaned pod, and then waits five minutes for it.
 
 use std::collections::HashMap;
 

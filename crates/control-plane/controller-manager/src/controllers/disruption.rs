@@ -1,6 +1,8 @@
 //! Runs the PodDisruptionBudget (PDB) controller, triggered by changes to pods and to the scale of their workloads.
 //!
-//! Built-in workloads are read from the caches; any other controller is queried through its `scale` subresource.
+//! Built-in workloads are read from the caches; any other controller is queried through its `scale` subresource. That
+//! cannot be watched, so it is read again every 30 s. Unlike upstream, a change of a pod recomputes every PDB that
+//! selects it, so that all stay current.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,8 @@
 //! EndpointSlices, Endpoints and mirrored EndpointSlices.
+//!
+//! Unlike upstream, manual edits of managed Endpoints are reverted at once, as those of managed EndpointSlices are. The
+//! exception is addresses that a user writes for a Service whose selector matches no pod. An unready pod leaves the
+//! endpoints as soon as it finishes, and not at its Service's next sync, since another pod may reuse its IP.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::{Arc, OnceLock};

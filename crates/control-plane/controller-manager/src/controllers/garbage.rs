@@ -2,6 +2,9 @@
 //!
 //! Deletions are based on live reads of the object and its owners. Only an owner's set of dependents comes from the
 //! graph, which is why workers wait at the [`Barrier`], and why an orphan deletion also waits for a [`Census`].
+//!
+//! Unlike upstream, an owner whose reference names an API version that is not served is looked up in a served version,
+//! so that its dependents are not stuck.
 
 mod barrier;
 mod census;

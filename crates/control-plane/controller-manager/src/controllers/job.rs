@@ -1,4 +1,7 @@
 //! Runs the Job controller, and removes the finalizers of pods whose Job is deleted or finished.
+//!
+//! Unlike upstream, a Job reacts to a pod change at once, for lower latency. The finalizer of an orphaned pod is
+//! removed only if the cached pod is current, so that a Job that has just adopted the pod still counts it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

@@ -3,6 +3,9 @@
 //! Admission adds new objects to the quota's status immediately. This loop corrects it when objects terminate or are
 //! deleted, and every five minutes. Creations also trigger a delayed, batched recalculation, because objects created
 //! before a quota's first calculation are not in its status yet.
+//!
+//! Unlike upstream, a resource that the API server does not serve has a usage of 0, so that the objects of a new custom
+//! resource can be created at once.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

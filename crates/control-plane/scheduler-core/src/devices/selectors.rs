@@ -1,7 +1,8 @@
 //! Compiled CEL device selectors, and the cost budget of an allocation.
 //!
 //! Anyone who can create a claim chooses its expressions, and other pods wait while they are evaluated. All work for a
-//! pod's claims, across all nodes, is therefore charged to one budget.
+//! pod's claims, across all nodes, is therefore charged to one budget. That takes the place of upstream's
+//! `filterTimeout`.
 
 use super::error::{AllocatorError, DeviceSelectorError};
 use isopod_cel::device::Selector;

@@ -1,6 +1,9 @@
 //! InterPodAffinity: required and preferred affinity and anti-affinity to other pods within a topology domain.
 //!
 //! Anti-affinity is symmetric: an existing pod's terms also keep matching pods away.
+//!
+//! A pending pod whose required affinity matches its own labels is retried when another matching pod is removed, since
+//! it may go anywhere once none is left. Upstream waits for its periodic retry.
 
 use crate::framework::{Check, ClusterEvent, Demand, Plugin, Rejection, SCORE_MAX, Score};
 use crate::nominations::ReservedDomains;

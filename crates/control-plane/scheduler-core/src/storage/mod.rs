@@ -1,4 +1,7 @@
 //! The PVCs, PVs and StorageClasses that affect scheduling: a pod goes where its volumes exist or can be provisioned.
+//!
+//! Unlike upstream, the `matchFields` in a PV's `nodeAffinity` are evaluated, so that a pod runs on the node that has
+//! its data.
 
 mod binding;
 mod utilization;

@@ -1,6 +1,8 @@
 //! How much of a node's storage the unbound claims of a pod would take, for scoring.
 //!
 //! As upstream, volumes that would be provisioned count only if no claim gets an existing PV on the node.
+//!
+//! If several CSIStorageCapacities apply to a node, the largest counts; upstream picks an arbitrary one.
 
 use super::{VolumeAssignment, VolumeRequirements, requested};
 use crate::NodeInfo;

@@ -1,4 +1,12 @@
 //! The scheduling cycle: takes the next pod, decides, and keeps track of it until the decision has been carried out.
+//!
+//! Unlike upstream, a missing or terminating ResourceClaim causes a `FailedScheduling` event, which says why the pod
+//! waits, and the message of a PreFilter rejection ends with the usual text about preemption.
+//!
+//! Pods are also retried sooner than upstream. One whose preemption fails at an extender is retried after its back-off,
+//! since no cluster event would wake it. So is one whose `PodScheduled` condition cannot be written, which upstream can
+//! leave missing for five minutes. When a pod is bound to another node than its nominated one, the pods that it was
+//! blocking are retried at once, since they may now fit.
 
 use crate::binding_conditions::has_failed;
 use crate::state::{Cancelled, Decision, State};

@@ -3,6 +3,9 @@
 //! Distinguishes NODATA (the name exists but has no record of the requested type) from NXDOMAIN. A name exists if it or
 //! a name below it has records. One exception, from the specification: the name of a headless Service without ready
 //! endpoints does not exist.
+//!
+//! Unlike in CoreDNS, `_tcp.SERVICE…` gets NODATA: NXDOMAIN would deny the names below it (RFC 8020). An
+//! ExternalName Service answers SRV queries with its CNAME too, since a CNAME applies to every query type.
 
 use super::index::{Endpoint, Index, Kind, Port, Service};
 use super::{Settings, Zone};

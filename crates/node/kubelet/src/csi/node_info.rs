@@ -1,4 +1,8 @@
 //! Records the node's CSI drivers in the API: the CSINode object, topology labels and the node ID annotation.
+//!
+//! Unlike upstream, a node may be Ready before its CSINode exists, since the registration of a driver also creates it
+//! and every node migrates in-tree volumes to CSI. A deleted CSINode is restored within five minutes, so that volumes
+//! can be attached again without a restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -5,6 +5,9 @@
 //!
 //! For a raw block volume, upstream's kubelet gives the pod a symlink to the device instead of a record. It stands for the
 //! volume's staging record, and is kept so that upstream's kubelet can take the node back.
+//!
+//! Upstream holds a raw block volume open with a loop device. This kubelet holds a CSI volume open itself, so that
+//! nodes need no loop devices, and does not hold a `local` one, since nothing detaches a local disk.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,6 +1,9 @@
 //! Evicts pods that exceed their ephemeral storage limits, regardless of node pressure.
 //!
 //! This walks volumes, which may take minutes, so nothing else waits for it.
+//!
+//! A limit of 0 means no limit, where upstream evicts the pod at once. Also unlike upstream, the `sizeLimit` of an
+//! `emptyDir` in memory causes no eviction, since the size of the tmpfs enforces it.
 
 use std::sync::Arc;
 

@@ -1,4 +1,7 @@
 //! Measures the eviction signals: how much of each resource the node has left.
+//!
+//! Unlike upstream, `memory.available` is the kernel's `MemAvailable`, so that reclaimable page cache causes no
+//! eviction.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;

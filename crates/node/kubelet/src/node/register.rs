@@ -1,4 +1,8 @@
 //! Registers the node and then reconciles its labels.
+//!
+//! Unlike upstream, a Node that is deleted is registered again at once, and still cordoned if it was, so that a node
+//! that runs pods stays visible. An external cloud provider gets the node's addresses even without `--node-ip`, since
+//! the pod network and the node's certificate use them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -5,6 +5,9 @@
 //!
 //! Only time between successful heartbeats counts towards staleness. So an outage of the API server, a suspended
 //! process or a clock change never makes the node NotReady afterwards.
+//!
+//! A node that reports Ready must be able to start new pods, so one that can neither list nor watch its pods is not
+//! Ready.
 
 use std::time::Duration;
 

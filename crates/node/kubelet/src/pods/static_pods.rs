@@ -2,6 +2,9 @@
 //!
 //! The path is watched with inotify, and rescanned for what that misses, such as an edit of a symlink's target. Of
 //! several manifests with one pod name the last in path order counts, as upstream.
+//!
+//! Unlike upstream, a pod keeps running if its manifest is removed and written again unchanged within 50 ms, so that
+//! saving it in an editor does not restart a control plane pod.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

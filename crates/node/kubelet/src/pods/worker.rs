@@ -1,5 +1,9 @@
 //! The pod worker: compares desired and observed state, plans, runs steps concurrently, reports the status, and sleeps
 //! until the next change.
+//!
+//! A worker reads its sandbox's status and removes its containers itself, and retries both; there is no separate
+//! garbage collector. So unlike upstream, a failure of the first causes a `FailedSync` event, and one of the second is
+//! only logged, without a `ContainerGCFailed` event.
 
 mod admission;
 mod outcomes;

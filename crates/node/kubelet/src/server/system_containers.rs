@@ -1,6 +1,8 @@
 //! The system containers of `/stats/summary`, and CPU usage rates of what the runtime does not measure.
 //!
 //! `kubelet` is the cgroup of this process. As upstream, `runtime` exists only with `--runtime-cgroups`.
+//!
+//! Upstream's `misc` does not exist, since `--system-cgroups` is ignored.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! Unlike upstream, symlinks that point outside the directory are not followed: a pod with write access there could use
 //! them to read any file on the machine.
+//!
+//! Unlike upstream's, the responses to node log queries are not compressed, which does not change their content.
 
 use std::fs::File;
 use std::io;

@@ -2,6 +2,8 @@
 //!
 //! Invariants: a volume is at `<pod dir>/volumes/<plugin>/<name>`, as upstream; secrets and tokens are stored only on
 //! tmpfs; a pod's directory is removed only when nothing is mounted below it.
+//!
+//! Upstream's `iscsi`, `fc` and `flexVolume` volumes are not supported, since CSI drivers replace them.
 
 mod atomic;
 mod block_device;

@@ -3,6 +3,8 @@
 //! Those volumes are mounted read-only, so the runtime cannot create a mount point in them. Upstream creates
 //! directories when it sets the outer volume up (`MakeNestedMountpoints`). Here they are created just before the
 //! container, when the type of the inner mount is known, so a single file can be mounted too.
+//!
+//! Unlike upstream, a nested mount hides none of the outer volume's keys, so that all stay readable.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,8 @@
 //! Usage of volumes, for the stats summary and the volume metrics.
+//!
+//! Unlike upstream, a volume that takes too long to measure is left out, so that a file server that hangs does not
+//! block the response; storage limits are still enforced. `hostPath` and `nfs` PersistentVolumes have stats too, since
+//! their file systems can fill up like any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

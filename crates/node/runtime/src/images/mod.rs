@@ -9,6 +9,11 @@
 //!
 //! Several processes may share a store: every change takes a file lock and rereads the state from disk.
 //! The nodes of local clusters do so, and keep their containers elsewhere: see [`shared`] and [`saved`].
+//!
+//! Unlike containerd, the store knows only SHA-256 digests, which key all content. It fetches a blob even if the
+//! descriptor embeds the content as `data`, since registries refuse a manifest without its blobs. The usage of
+//! `imagefs` comes from the sizes and the number of the layers' files, which are known without reading the disk, and
+//! not from disk blocks; eviction uses the file system's free space instead.
 
 mod archive;
 mod background;

@@ -2,6 +2,11 @@
 //!
 //! A volume therefore replaces a default filesystem at its own path, and covers those below it, as `/sys` covers the
 //! container's cgroups.
+//!
+//! A `HostToContainer` volume on a private mount of the host is mounted without propagation, where containerd refuses
+//! the container. DaemonSets that set it by default, such as node-exporter, thus also run on hosts without systemd.
+//! Unlike in containerd, a `Bidirectional` volume does not make the container's cgroup mounts propagate to the host
+//! too, since only that volume may change the host's mounts.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;

@@ -1,4 +1,8 @@
 //! cgroup resource limits.
+//!
+//! A container's cgroup limits its huge pages, so that it cannot use up those of another container in the pod.
+//! containerd by default leaves that to the pod's cgroup. The driver is always `cgroupfs`, since hosts may lack
+//! systemd.
 
 use isopod_cri::v1::{ContainerConfig, LinuxContainerResources, LinuxContainerSecurityContext};
 use serde_json::{Map, Value, json};

@@ -1,4 +1,7 @@
 //! Capabilities and masked paths.
+//!
+//! An unknown capability name fails the container, as with CRI-O, since a misspelled `drop` would keep the capability.
+//! containerd ignores the name.
 
 use std::collections::BTreeSet;
 use std::str::FromStr;

@@ -1,6 +1,10 @@
 //! Scalars that JSON encodes as formatted strings: quantities, times and bytes.
 //!
 //! Error texts are those of upstream's unmarshallers, since clients show them.
+//!
+//! A quantity is always stored in its canonical spelling, where upstream keeps some spellings as they were sent, such
+//! as `1.100` and `+1`. Unlike upstream, a time with a one-digit hour is refused, since the time library cannot parse
+//! it.
 
 use crate::Value;
 use crate::quantity::Quantity;

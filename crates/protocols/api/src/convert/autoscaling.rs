@@ -1,4 +1,6 @@
 //! HorizontalPodAutoscaler conversion. v1 supports only average CPU utilization; other v2 fields become annotations.
+//!
+//! Unlike upstream's, the JSON in those annotations has sorted keys and no nulls. It means the same.
 
 use crate::defaults::{CPU_UTILIZATION_DEFAULT, cpu_metric};
 use crate::view::autoscaling::{

@@ -7,6 +7,31 @@
 //! - named [`changes`] of behaviour, for what upstream changed without a gate.
 //!
 //! Code asks whether a gate or a change is on, and never compares releases.
+//!
+//! Metrics, flags and OpenAPI descriptions are those of v1.36 in every release. A feature has one implementation, so
+//! one that is enabled by its gate in an earlier release behaves as in v1.36. Bugs that a later release has fixed are
+//! not copied, since no client depends on them. In v1.34 and v1.35 the same requests are refused as upstream, but some
+//! errors have the message or the field path of v1.36, such as those for a StorageClass's immutable fields.
+//!
+//! Three later behaviours also apply in v1.34. Exec, attach and port-forward over WebSocket need `create`, so that a
+//! read-only role cannot run commands. Pull credentials are verified for an image that is on the node, so that another
+//! tenant's image stays private. A restart of the kubelet keeps containers Ready, since a reset only causes outages.
+//!
+//! Two outputs of v1.37 are not matched: a table shows every StorageClass that is marked as default as the default, and
+//! `PodSandboxNotReady` has only three of upstream's five messages.
+//!
+//! v1.37 has not been checked against that release's complete source or its binaries. Field names come from the
+//! released OpenAPI schemas, as `k8s-openapi` 0.29 has them. Protobuf numbers, list types, admission from files and CEL
+//! come from upstream's staging repositories of July 2026, shortly before the release. Gates, storage versions, default
+//! roles, the protobuf numbers of the last four fields, and the changes in controllers, scheduler, kubelet and
+//! validation come from the changelog and single files of a third party's copy from about the time of the release. Pod
+//! certificates, trust bundles, DeviceTaintRules and the Pods API follow the source of v1.36, which has them behind
+//! gates.
+//!
+//! Only the changelog describes these parts of v1.37, so the texts of their errors may differ: the validation of
+//! Bindings and of image volumes in templates, the selector `spec.pool.name`, `memory.low` of QoS classes, the methods
+//! of the kubelet's log endpoints, and the balancing of webhook calls. kube-proxy, and anything without a release note,
+//! is not checked.
 
 pub mod changes;
 pub mod cluster;

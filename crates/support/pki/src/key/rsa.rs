@@ -1,4 +1,6 @@
 //! RSA signatures with keys of 1024 to 8192 bits, and key generation.
+//!
+//! Unlike in Go, a private key's size is limited, since a tenant's key could otherwise stall the ingress controller.
 
 use ::rsa::rand_core::{TryCryptoRng, TryRng};
 use ::rsa::sha2::{Sha256, Sha384, Sha512};

@@ -1,4 +1,7 @@
 //! The combined result of all policies for a request: a denial, warnings and audit annotations.
+//!
+//! The audit annotation lists up to 50 failed validations where upstream's has one, so that one audit event shows them
+//! all.
 
 use isopod_api::status::{Cause, Status};
 use isopod_api::view::admissionregistration::ValidatingAdmissionPolicyBinding;

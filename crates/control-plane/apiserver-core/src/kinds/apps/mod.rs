@@ -1,4 +1,7 @@
 //! Deployments, ReplicaSets, StatefulSets, DaemonSets, ControllerRevisions and ReplicationControllers.
+//!
+//! Unlike upstream, the `non-convertible.kubernetes.io` annotations of ReplicationControllers have no effect, since
+//! they are obsolete.
 
 mod columns;
 mod stateful_set;

@@ -1,5 +1,8 @@
 //! `matchLabelKeys` of affinity terms and topology constraints, which become part of their label selectors
 //! when the pod is made.
+//!
+//! Unlike upstream, an expression is not added to a selector that already has it, so that a pod can be created from a
+//! copy of an existing one.
 
 use isopod_api::json;
 use isopod_api::view::core::{Affinity, Pod, PodAffinity, PodAffinityTerm, PodSpec, WeightedPodAffinityTerm};

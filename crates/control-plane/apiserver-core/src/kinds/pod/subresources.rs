@@ -1,4 +1,7 @@
 //! Pods written through `ephemeralcontainers`, `resize` and `binding`.
+//!
+//! Unlike upstream, a container with `resources.claims` can be resized as long as the claims stay unchanged, since a
+//! resize does not affect them.
 
 use isopod_api::Value;
 use isopod_api::field::ErrorList;

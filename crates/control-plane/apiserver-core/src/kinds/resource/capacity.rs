@@ -1,4 +1,6 @@
 //! Validation of the request policies of devices whose capacity several claims share.
+//!
+//! A `step` of zero or less in a `requestPolicy` is invalid. Upstream has no such check, and divides by the step.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,7 @@
 //! Resolves policy parameters: the objects, of any kind, that a binding selects.
 //!
-//! Those of an extension API server are fetched for each request, where upstream watches them.
+//! Those of an extension API server are fetched for each request, where upstream watches them. They are thus never
+//! stale and take no memory. While that server is down, the policy's `failurePolicy` applies.
 
 use std::time::Duration;
 

@@ -1,7 +1,8 @@
 //! Distributed claims (OpenID Connect Core 1.0, section 5.6.2): a verified token names a URL that has its groups.
 //!
 //! As in upstream, only the claim that is mapped to groups by name is fetched, and aggregated claims are ignored. The
-//! response is a JWT of any issuer, which is verified like an ID token. Unlike upstream, the URL must use HTTPS.
+//! response is a JWT of any issuer, which is verified like an ID token. Unlike upstream, the URL must use HTTPS. The
+//! request for the claim carries an access token.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

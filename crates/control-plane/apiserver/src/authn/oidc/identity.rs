@@ -1,4 +1,7 @@
 //! Maps the claims of an OIDC token to a user, by claim name or with CEL expressions.
+//!
+//! Unlike upstream, whole numbers in claims are integers and not doubles, so that `claims.exp - 60` works as in all
+//! other CEL expressions. A claim whose name looks like a CEL escape sequence is also found under its literal name.
 
 use std::collections::BTreeMap;
 

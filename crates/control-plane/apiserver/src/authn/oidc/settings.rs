@@ -1,4 +1,7 @@
 //! Parses and validates `AuthenticationConfiguration` (`apiserver.config.k8s.io`) with upstream's rules.
+//!
+//! Unlike upstream, the path in an `extra` key may have any character, since the key is escaped when it is sent in an
+//! HTTP header.
 
 use std::collections::HashSet;
 use std::sync::{Arc, LazyLock};

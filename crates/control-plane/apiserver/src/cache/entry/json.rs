@@ -1,4 +1,8 @@
 //! The JSON of an object, in which the resourceVersion can be set without encoding it again.
+//!
+//! A compact JSON response copies this text unchanged from the watch cache. Its layout therefore differs from
+//! upstream's: the keys after `metadata` are sorted, and HTML characters are not escaped. Indented JSON and all other
+//! responses have upstream's layout.
 
 use bytes::{Buf as _, Bytes};
 use isopod_api::Value;

@@ -1,4 +1,7 @@
 //! `apiserver.config.k8s.io/v1` `EncryptionConfiguration`.
+//!
+//! Unlike upstream, a resource that a wildcard in an earlier rule masks is logged and is no error. The earlier rule
+//! applies to it in any case.
 
 use std::collections::HashSet;
 use std::path::PathBuf;

@@ -1,6 +1,10 @@
 //! One version of a kind, built-in or defined by a CRD: how its objects are decoded, defaulted, validated and printed.
 //!
 //! Handlers use the form and never look up kinds by name, so custom resources take the same code path as built-in ones.
+//!
+//! Unlike upstream, if a CRD has no conversion webhook, a version without `selectableFields` has those of the storage
+//! version, since all versions then have the same fields. An object that is stored in a version that was removed from
+//! its CRD can still be read, and is pruned at its next write.
 
 mod printing;
 

@@ -1,6 +1,6 @@
 //! With the release of upstream's kube-apiserver selected, isopod has its discovery, OpenAPI schemas, roles and gates,
-//! and keeps, drops and refuses the same fields. What is left out differs in every release, and is in
-//! docs/differences.md.
+//! and keeps, drops and refuses the same fields. What is left out differs in every release, and on purpose; the
+//! headers of the API server's `discovery::aggregated` and `openapi`, and of `rbac::bootstrap`, give the reasons.
 
 use std::collections::BTreeSet;
 

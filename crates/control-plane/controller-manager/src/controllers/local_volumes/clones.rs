@@ -2,6 +2,9 @@
 //!
 //! A bound claim therefore no longer needs its source. A finalizer stays on the claim meanwhile, so that its deletion
 //! removes the copy.
+//!
+//! Unlike with a CSI driver, a claim may request less storage than its source, and no finalizer protects the source
+//! during the copy. If the copy fails, the claim stays Pending.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,10 @@
 //! Gives the same bytes of clients and backends to the proxy and to nginx, which is set up as ingress-nginx sets it up.
+//!
+//! The proxy is stricter on purpose. A path with dot segments gets 400 and a fragment is not forwarded, since a backend
+//! could resolve them to a path that no rule exposes. Unlike nginx 1.22, it refuses a bare LF in chunked encoding, a
+//! misspelt `Content-Length` or `Transfer-Encoding`, an invalid length of a response, and a chunked HTTP/1.0 response:
+//! two parsers could disagree on where such a message ends, which allows request smuggling. Control characters in a
+//! request's header values and HTTP/0.9 get 400, since backends disagree on where such a header or request ends.
 
 use super::sloppy::{Origin, cases};
 use std::path::Path;

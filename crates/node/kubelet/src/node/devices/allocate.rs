@@ -1,4 +1,7 @@
 //! Allocates device plugin devices to containers and adds them to the container configuration.
+//!
+//! Unlike upstream, after a reboot a pod waits for its device plugin instead of failing, since the plugin is itself a
+//! pod that starts at the same time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -2,6 +2,9 @@
 //!
 //! The devices of a disconnected plugin become unhealthy at once. They are removed only after a grace period, because
 //! the plugin may be restarting.
+//!
+//! Unlike upstream, an extended resource of the Node that no known plugin reports is never reset, since an
+//! administrator may have advertised it manually.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileTypeExt;

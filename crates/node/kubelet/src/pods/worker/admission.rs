@@ -1,4 +1,7 @@
 //! Admits a pod to the node, and preempts others for a critical one.
+//!
+//! Unlike upstream, a pod that has started is not admitted again after a restart of the kubelet, so that a changed
+//! label or a late device plugin does not fail it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

@@ -2,6 +2,9 @@
 //!
 //! `Worker::pod` always has the allocated resources; only this module sees the desired ones. After a kubelet restart
 //! the allocation is restored from the pod status.
+//!
+//! Unlike upstream, a resize of a terminating pod is ignored, without a `PodResizePending` condition: the pod keeps its
+//! allocated resources until it ends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,5 +1,8 @@
 //! Registry configuration (mirrors, certificates, credentials) in the file formats of containerd and k3s. The files are
 //! read on every pull, so changes need no restart.
+//!
+//! An invalid `hosts.toml` fails the pull, and so does a `registries.yaml` with a duplicate key, a second document or
+//! an invalid `rewrite`. Ignoring the invalid part could silently bypass a mirror.
 
 mod hosts_toml;
 mod registries_yaml;
