@@ -146,7 +146,7 @@ impl Request {
     }
 
     /// Adds a permanent neighbour entry, so that neither side needs ARP or NDP: the first packet leaves at once, and no pod
-    /// can claim another's IP.
+    /// can claim another's IP. Permanent entries do not count towards `gc_thresh3`, so many pods need no larger table.
     pub(crate) fn add_neighbour(link: u32, ip: IpAddr, mac: &[u8]) -> Self {
         let mut entry = neighbour(link, ip);
         entry.header.state = NeighbourState::Permanent;

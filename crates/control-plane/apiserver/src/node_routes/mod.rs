@@ -1,5 +1,8 @@
 //! isopod's own routes to what only nodes know: the logs of deleted pods, listening sockets, the usage of the last
 //! hour, the symptoms of containers, and the responses of routes. Each is authorized as a resource request ([`Route::attributes`]).
+//!
+//! Nodes keep usage and response counts in memory, so a restart of a node's process resets them. The listening sockets
+//! of a pod in a sandboxed runtime, such as gVisor, are unknown.
 
 mod route;
 

@@ -3,6 +3,8 @@
 //! Upstream bind-mounts the device at a path named after the volume and the pod, and holds it open with a loop device.
 //! Either would keep a driver from detaching the volume. Both stay while the pod runs, so that upstream's kubelet can
 //! take the node back.
+//!
+//! The tests use files in upstream's layout, and not upstream's kubelet.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -6,6 +6,9 @@
 //! A container's changes are the files whose ctime is later than the end of the copy. Unlike in containerd, the copy
 //! itself does not count as the container's disk usage, so that `ephemeral-storage` limits mean the same as with
 //! overlayfs.
+//!
+//! Pods with `hostUsers: false` need a filesystem with idmapped mounts here too. This snapshotter is tested on
+//! overlayfs, XFS and a FUSE filesystem without extended attributes.
 
 use std::collections::HashMap;
 use std::fs::File;

@@ -19,6 +19,9 @@
 //! - Without a cgroup namespace the host's cgroup v2 mount is bound. Mounting it again would reset options such as
 //!   `nsdelegate` for the whole host.
 //! - The tmpfs that holds read-only cgroup v1 hierarchies is read-only too: see `cgroups.rs`.
+//!
+//! Mount events propagate from the node's copy of the root mount into the container, as with runc 1.1.5. runc 1.1.15
+//! makes the root mount private instead.
 
 mod cgroups;
 mod devices;

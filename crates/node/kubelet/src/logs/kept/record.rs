@@ -1,4 +1,7 @@
 //! What is recorded about a pod whose logs are kept, and who may see them.
+//!
+//! A namespace's UID distinguishes it from a deleted namespace of the same name. If the UID was not recorded, creation
+//! times are compared instead, which requires synchronized clocks on the servers.
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::Pod;

@@ -1,6 +1,8 @@
 //! Where a node has pulled each image that it offers to others, and with which credentials.
 //!
 //! `images/origins/<image ID>` is a JSON list of [`Origin`]s. It is a cache: without it, an image is only not offered.
+//!
+//! An image that was pulled through a multi-platform index is not found by the digest of its platform's manifest.
 
 use std::path::PathBuf;
 
