@@ -15,6 +15,10 @@
 //! Requests are peer messages, not log entries, so that detection does not depend on a diverged member applying more.
 //! The checksum is recomputed each time: an incrementally maintained one would cover what was written rather than what
 //! is stored, and miss memory faults.
+//!
+//! As in etcd, a checksum covers keys and their versions, but not leases, users, alarms or the member list. No hashes
+//! of compactions are stored, so the check after a compaction is the periodic one. A compaction restarts a running
+//! check, which therefore never finishes while compactions are less than a check apart.
 
 mod job;
 mod verdict;
