@@ -1,5 +1,10 @@
 //! A real Prometheus with kube-prometheus's monitors, rules and dashboards watches two nodes: healthy under load, then
-//! with failing requests, then with a stopped node. docs/monitoring.md says what differs from a real installation.
+//! with failing requests, then with a stopped node. Every query about Kubernetes must have data, except for the
+//! series that docs/monitoring.md lists. Queries about Windows, the machine and other programs may have none.
+//!
+//! Unlike in a real installation, the operator and Grafana do not run: the test converts the ServiceMonitors to scrape
+//! configs, and sets the dashboards' variables. Scrapes and rules run every 5 seconds, and each minute of an alert's
+//! `for` is a second. The pods' disk is a renamed loop device, and a stub replaces kube-state-metrics.
 
 mod coverage;
 mod manual;
