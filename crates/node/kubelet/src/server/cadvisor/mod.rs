@@ -4,9 +4,9 @@
 //! `image` or `name`, and the node's have the `id` `/`.
 //!
 //! Unlike upstream, everything is measured during the scrape, no pause container has series, and pods on the host's
-//! network have no traffic of their own. A pod's cgroup has only CPU time and memory usage, since the other series would
-//! double the cost of a scrape. Series that are constant upstream by default, or describe ECC memory, persistent memory
-//! or mainframes, are left out.
+//! network have no traffic of their own. A pod's cgroup has only CPU time and memory usage, since the other series
+//! would double the cost of a scrape. Series that are constant upstream by default, or describe ECC memory, persistent
+//! memory or mainframes, are left out.
 
 mod families;
 mod file_systems;
