@@ -18,7 +18,7 @@ const VERIFIED_MAX: usize = 4096;
 
 /// The state of one namespace.
 struct Tenant {
-    /// Requests that wait for it are bounded by [`places`](crate::places).
+    /// Requests that wait for it are bounded by [`crate::concurrency_limits`].
     turn: Arc<Semaphore>,
     /// Digests of a hash together with its password.
     verified: Mutex<HashSet<Vec<u8>>>,

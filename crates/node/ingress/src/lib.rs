@@ -13,8 +13,8 @@
 //! connections are driven by the task of the request that uses them, a request stays on one of the [`workers`], and the
 //! most common requests take a [`direct`] fast path.
 //!
-//! Client resource use is limited in [`listener`], [`places`] and [`proxy`]. hyper rejects messages with conflicting
-//! lengths or malformed chunks, and forwarded messages are re-serialized with a single length.
+//! Client resource use is limited in [`listener`], [`concurrency_limits`] and [`proxy`]. hyper rejects messages with
+//! conflicting lengths or malformed chunks, and forwarded messages are re-serialized with a single length.
 
 mod acme;
 mod agents;

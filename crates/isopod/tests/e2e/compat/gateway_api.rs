@@ -1,4 +1,10 @@
 //! The Gateway API with its published CRDs and admission policy.
+//!
+//! The Gateway API's own conformance suite is not run here. Its results in docs/gateway-api.md are from one node, with
+//! dedicated Gateways of type `ClusterIP`, the echo server built from source and a small DNS server in place of
+//! CoreDNS. The suite needs the experimental CRDs, because it tests retries and writes TCPRoutes and UDPRoutes as
+//! `v1alpha2`. With shared Gateways, `HTTPRouteMultipleGateways`, `TLSRouteHostnameIntersection` and the four tests of
+//! client certificate validation fail, because the suite expects each Gateway to have its own address.
 
 use crate::admission_policies::apply;
 use crate::ingress::{answers, delete_and_release_ports, serve_ingress};

@@ -9,6 +9,8 @@
 //! A direct route is added only after a probe over it has succeeded. A tunnel replaces it only if the tunnel works or
 //! the configuration forces it. A standalone kube-proxy without a pod gateway or a packet socket cannot probe, and
 //! routes directly.
+//!
+//! With strict `rp_filter`, a few packets can be lost while two nodes return from a tunnel to a direct route.
 
 mod evidence;
 mod segment;

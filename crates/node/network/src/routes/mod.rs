@@ -1,5 +1,5 @@
 //! Syncs routes to the pods of other nodes from Node objects: direct where [probes](crate::probe) pass, and otherwise over
-//! [WireGuard](crate::wireguard) or [VXLAN](crate::overlay), as decided by [`crate::ways`].
+//! [WireGuard](crate::wireguard) or [VXLAN](crate::overlay), as decided by [`crate::path_selection`].
 //!
 //! Level-triggered: on any change, the desired routes are compared with the kernel's. Only routes with isopod's
 //! protocol number and a gateway are ever removed. On a node without the built-in pod network, such as one with

@@ -1,6 +1,8 @@
 //! Asks the other nodes to avoid this node's pods before isopod stops, since the pods may end with it.
 //!
 //! The answer to their probes is then a greeting instead of a reset. A node whose pods get no traffic stops at once.
+//!
+//! A round probes only some nodes of a cluster of more than 33, so there some nodes may learn of the stop too late.
 
 use super::PORT;
 use super::detector::ROUND;

@@ -1,7 +1,7 @@
 //! WireGuard between nodes that cannot use a direct route: pod traffic is encrypted and traverses NAT.
 //!
 //! Every node generates a key when it first needs one, and publishes the public key in the Node annotation
-//! [`WIREGUARD`]. [`ways`](crate::ways) decides which nodes are peers. Both ends send a keepalive every
+//! [`WIREGUARD`]. [`crate::path_selection`] decides which nodes are peers. Both ends send a keepalive every
 //! [`KEEPALIVE_SECONDS`], which keeps NAT mappings open and restores the tunnel after a partition.
 
 mod kernel;

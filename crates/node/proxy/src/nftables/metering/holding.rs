@@ -3,6 +3,8 @@
 //! The packet then goes on to the rules as if it had just arrived. So the pod sees the client's address, NetworkPolicies
 //! apply, UDP and SCTP work like TCP, and the connection never depends on this process. A proxy that accepted the
 //! connection would have none of that.
+//!
+//! Held packets are dropped when the node restarts or a netfilter hook is removed. TCP clients send them again.
 
 use super::Shared;
 use isopod_netfilter::queue::{Addresses, PacketId, Queue, Verdict};
