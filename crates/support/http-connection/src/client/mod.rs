@@ -1,8 +1,10 @@
 //! The HTTP/1.1 client side for servers that are not isopod's: it reads what Go's `net/http` reads, and writes requests
-//! as Go does, because that is what those servers are tested with. See docs/http-clients.md.
+//! as Go does, because that is what those servers are tested with. Header names are therefore in title case, and a
+//! POST, PUT or PATCH without a body has `Content-Length: 0`. Unlike Go, it never asks for compression.
 //!
-//! A [`Client`] requests URLs, and [`handshake`] starts on a connection that the caller dialed. With both, the head of a
-//! response is repaired before hyper parses it.
+//! A [`Client`] requests URLs, and [`handshake`] starts on a connection that the caller dialed. With both, the head of
+//! a response is repaired before hyper parses it. A response may also precede its request, as with `nc -l`, or end its
+//! TLS without `close_notify`. Requests to isopod's own servers, such as a join, accept only standard responses.
 
 #[cfg(test)]
 mod compat;
