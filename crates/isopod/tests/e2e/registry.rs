@@ -66,7 +66,17 @@ fn pushed_image_runs_on_every_node_and_comes_back_from_a_backup() -> Result<()> 
     assert_eq!(from_outside.code, Some(7), "{from_outside:?}");
     // The build whose tag has moved goes, and the one that a Deployment without pods names stays.
     cluster.kubectl(&["create", "deployment", "asleep", "--replicas=0", "--image", image])?;
-    let prune = cluster.isopod(&["registry"], &["prune", "--keep-within=0s", "--keep-last=0"])?;
+    let prune_all = ["prune", "--keep-within=0s", "--keep-last=0"];
+    cluster.apply(
+        "---\n{apiVersion: apiregistration.k8s.io/v1, kind: APIService, metadata: {name: v1.down.example.org}, spec: \
+         {group: down.example.org, version: v1, groupPriorityMinimum: 1, versionPriority: 1, \
+         insecureSkipTLSVerify: true, service: {namespace: default, name: missing}}}",
+    )?;
+    until("the API is listed", MINUTE, || cluster.kubectl(&["get", "--raw=/apis/down.example.org"]))?;
+    let refused = run(&mut cluster.isopod_command(&["registry"], &prune_all), None)?;
+    ensure!(!refused.ok && refused.err.contains("the APIService of down.example.org/v1"), "{refused:?}");
+    cluster.kubectl(&["delete", "apiservice", "v1.down.example.org"])?;
+    let prune = until("the prune succeeds", MINUTE, || cluster.isopod(&["registry"], &prune_all))?;
     ensure!(prune.contains("<none>") && prune.contains("1 removed"), "{prune}");
     let list = cluster.isopod(&["registry"], &["list"])?;
     ensure!(list.lines().count() == 2 && list.contains("team/app") && list.ends_with("yes\n"), "{list}");

@@ -119,11 +119,41 @@ pub(crate) fn is_aggregated(api: &isopod_client::Client, api_version: &str) -> R
 
 /// The namespaced resources that can be restored.
 fn resources(api: &isopod_client::Client) -> Result<Vec<(String, APIResource)>> {
-    Ok(stored_resources(api)?.into_iter().filter(|(_, resource)| resource.namespaced()).collect())
+    let stored = stored_resources(api, Unavailable::Skip)?;
+    Ok(stored.into_iter().filter(|(_, resource)| resource.namespaced()).collect())
+}
+
+/// What to do about an aggregated API that does not answer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Unavailable {
+    /// Warn, and go on without its objects.
+    Skip,
+    Fail,
+}
+
+impl Unavailable {
+    /// Whether to go on after this error of an API.
+    pub(crate) fn skips(
+        self,
+        api: &isopod_client::Client,
+        api_version: &str,
+        error: &anyhow::Error,
+    ) -> Result<bool> {
+        if !is_aggregated(api, api_version)? {
+            return Ok(false);
+        }
+        let error = format_error(error);
+        anyhow::ensure!(self == Self::Skip, "{error}; repair or delete the APIService of {api_version}");
+        eprintln!("warning: {error}");
+        Ok(true)
+    }
 }
 
 /// The resources that can be created and listed, except events, each in its preferred version.
-pub(crate) fn stored_resources(api: &isopod_client::Client) -> Result<Vec<(String, APIResource)>> {
+pub(crate) fn stored_resources(
+    api: &isopod_client::Client,
+    unavailable: Unavailable,
+) -> Result<Vec<(String, APIResource)>> {
     let mut versions = vec!["v1".to_owned()];
     let groups = request(api, "GET", "/apis", &Value::Null).context("failed to list the API groups")?;
     for group in APIGroupList::of(&groups).groups() {
@@ -136,10 +166,7 @@ pub(crate) fn stored_resources(api: &isopod_client::Client) -> Result<Vec<(Strin
         let root = if version.contains('/') { "apis" } else { "api" };
         let list = request(api, "GET", &format!("/{root}/{version}"), &Value::Null);
         let list = match list.with_context(|| format!("failed to list the resources of {version}")) {
-            Err(error) if is_aggregated(api, &version)? => {
-                eprintln!("warning: {}", format_error(&error));
-                continue;
-            }
+            Err(error) if unavailable.skips(api, &version, &error)? => continue,
             list => list?,
         };
         let group = version.rsplit_once('/').unwrap_or_default().0.to_owned();

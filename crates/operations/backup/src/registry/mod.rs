@@ -66,7 +66,12 @@ pub fn run(args: RegistryArgs) -> LocalBoxFuture<'static, Result<()>> {
             "this machine has no registry: run the command on the server that has --registry"
         );
         let registry = Registry::open(&root, Arc::new(SystemClock)).context("failed to open the registry")?;
-        let used = references::of_cluster(&Cluster::connect(&args.data_dir)?.api);
+        let unavailable = match args.command {
+            RegistryCommand::List { .. } => crate::objects::Unavailable::Skip,
+            // Its objects may name images.
+            RegistryCommand::Prune(_) => crate::objects::Unavailable::Fail,
+        };
+        let used = references::of_cluster(&Cluster::connect(&args.data_dir)?.api, unavailable);
         let used = used.context("failed to find out which images the cluster references")?;
         match args.command {
             RegistryCommand::List { output } => {

@@ -7,15 +7,14 @@ use std::collections::BTreeSet;
 
 use anyhow::Result;
 use isopod_api::Value;
-use isopod_cli::output::format_error;
 use isopod_registry::Target;
 
 use crate::backup::helm;
-use crate::objects;
+use crate::objects::{self, Unavailable};
 
-pub(super) fn of_cluster(api: &isopod_client::Client) -> Result<BTreeSet<Target>> {
+pub(super) fn of_cluster(api: &isopod_client::Client, unavailable: Unavailable) -> Result<BTreeSet<Target>> {
     let mut found = BTreeSet::new();
-    for (api_version, resource) in objects::stored_resources(api)? {
+    for (api_version, resource) in objects::stored_resources(api, unavailable)? {
         // A Node lists the images that it has cached.
         if (api_version.as_str(), resource.name()) == ("v1", "nodes") {
             continue;
@@ -26,9 +25,7 @@ pub(super) fn of_cluster(api: &isopod_client::Client) -> Result<BTreeSet<Target>
             Ok(())
         };
         match objects::list(api, &path, (&api_version, resource.kind()), &mut add) {
-            Err(error) if objects::is_aggregated(api, &api_version)? => {
-                eprintln!("warning: {}", format_error(&error))
-            }
+            Err(error) if unavailable.skips(api, &api_version, &error)? => {}
             listed => listed?,
         }
     }
@@ -49,9 +46,23 @@ fn of_value(value: &Value, found: &mut BTreeSet<Target>) {
     match value {
         Value::String(text) => found.extend(of_text(text)),
         Value::Array(items) => items.iter().for_each(|item| of_value(item, found)),
-        Value::Object(fields) => fields.values().for_each(|field| of_value(field, found)),
+        Value::Object(fields) => {
+            found.extend(joined(value).iter().flat_map(|reference| of_text(reference)));
+            fields.values().for_each(|field| of_value(field, found));
+        }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
+}
+
+/// The references of an object that has their parts in separate fields, as Helm's values and many operators do.
+fn joined(parts: &Value) -> Vec<String> {
+    let text = |key: &str| parts[key].as_str().filter(|text| !text.is_empty());
+    let Some(name) = ["repository", "image", "name"].into_iter().find_map(text) else { return Vec::new() };
+    let registry = text("registry").map(|registry| format!("{registry}/")).unwrap_or_default();
+    // YAML reads a tag such as 7 as a number.
+    let number = parts["tag"].as_number().map(ToString::to_string);
+    let tag = text("tag").or(number.as_deref()).map(|tag| format!("{registry}{name}:{tag}"));
+    tag.into_iter().chain(text("digest").map(|digest| format!("{registry}{name}@{digest}"))).collect()
 }
 
 /// Each `:PORT/REPOSITORY[:TAG][@DIGEST]`. With both, the digest is what runs, and the tag is only a comment.
@@ -93,6 +104,17 @@ mod tests {
             named(&object),
             ["charts/web 3", "quoted 2", "side latest", "team/app 1.2", "team/app sha256:ab"]
         );
+    }
+
+    #[test]
+    fn images_are_found_whose_parts_are_separate_fields() {
+        let object = json!({"spec": [
+            {"repository": "localhost:5000/a", "tag": "1.2"},
+            {"registry": "localhost:5000", "repository": "team/b", "tag": 7},
+            {"registry": "localhost:5000", "image": "c", "tag": "", "digest": "sha256:ab"},
+            {"repository": "busybox", "tag": "1"},
+        ]});
+        assert_eq!(named(&object), ["a 1.2", "a latest", "c sha256:ab", "team/b 7"]);
     }
 
     #[test]
