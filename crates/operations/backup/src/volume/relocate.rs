@@ -20,6 +20,8 @@ use isopod_rules::local_volumes::ClassPath;
 use isopod_rules::node::rejects_writes;
 use isopod_rules::pod::phase;
 use kube::api::PostParams;
+use serde_json::json;
+use tempfile::TempPath;
 
 use crate::cluster::{Cluster, Volume, placement_groups, while_alive};
 use crate::placement::Planner;
@@ -292,6 +294,7 @@ fn relocate(
             pod.name()
         );
     }
+    let manifests = (!bare.is_empty()).then(|| save_manifests(&bare)).transpose()?;
     let active = group.iter().find_map(|volume| Some((&volume.name, Move::active(&volume.object)?)));
     let first = match active {
         Some((name, found))
@@ -319,10 +322,18 @@ fn relocate(
             &group[0].name
         }
     };
+    let manifests = manifests.map(TempPath::keep).transpose()?;
+    if let Some(path) = &manifests {
+        eprintln!(
+            "{label}: if this command ends early, create its pods again with `kubectl create -f {}`",
+            path.display()
+        );
+    }
     let is_decided =
         |found: &Move| !matches!(found.phase, Phase::Requested | Phase::Copying | Phase::Switching);
     let found = follow(cluster, group, first, label, &is_decided)?;
     bare.iter().filter(|_| found.stopped.is_some()).try_for_each(|pod| create_again(cluster, pod))?;
+    manifests.map_or(Ok(()), std::fs::remove_file)?;
     if let Some(why) = &found.error {
         bail!("it stays on {from}: {why}");
     }
@@ -395,6 +406,19 @@ fn used_bytes(cluster: &Cluster, group: &[&Volume]) -> u64 {
     group.iter().map(used).sum()
 }
 
+/// Writes the pods to a private file, since only this process has them once the move has deleted them.
+fn save_manifests(pods: &[&Pod]) -> Result<TempPath> {
+    let manifest = |pod: &&Pod| {
+        let pod = sanitize::unscheduled(pod);
+        json!({"apiVersion": "v1", "kind": "Pod", "metadata": pod.metadata().json(), "spec": pod.spec().json()})
+    };
+    let list =
+        json!({"apiVersion": "v1", "kind": "List", "items": pods.iter().map(manifest).collect::<Vec<_>>()});
+    let file = tempfile::Builder::new().prefix("isopod-pods-").suffix(".json").tempfile();
+    let saved = file.and_then(|file| std::fs::write(&file, list.to_string()).map(|()| file.into_temp_path()));
+    saved.context("failed to save the manifests of the pods")
+}
+
 /// Creates a pod again that the move has deleted, once it is gone.
 fn create_again(cluster: &Cluster, pod: &Pod) -> Result<()> {
     let (pods, name) = (Api::<Pod>::namespaced(cluster.api.clone(), pod.namespace()), pod.name());
@@ -415,8 +439,7 @@ fn create_again(cluster: &Cluster, pod: &Pod) -> Result<()> {
             }
         }
     })();
-    let manifest = serde_json::to_string(&new)?;
-    created.with_context(|| format!("failed to create pod {name} again from {manifest}"))
+    created.with_context(|| format!("failed to create pod {name} again"))
 }
 
 /// Waits until so many pods run on the new node, and says how long none did.
@@ -434,4 +457,28 @@ fn await_pods(cluster: &Cluster, group: &[&Volume], found: &Move, count: usize) 
         pause(POLL);
     }
     Ok(format!("; its pods do not run on {} yet: see `kubectl describe pod`", found.to))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    #[test]
+    fn pods_without_a_controller_are_saved_privately_and_without_their_node() -> Result<()> {
+        let pod =
+            Pod::from_json(isopod_api::json!({"metadata": {"name": "bare", "namespace": "shop", "uid": "u"},
+            "spec": {"nodeName": "a", "containers": [{"name": "c", "image": "i"}]}}));
+        let path = save_manifests(&[&pod])?;
+        assert_eq!(std::fs::metadata(&path)?.mode() & 0o777, 0o600);
+        let list: serde_json::Value = serde_json::from_slice(&std::fs::read(&path)?)?;
+        let saved = &list["items"][0];
+        assert_eq!(
+            [&saved["kind"], &saved["metadata"]["namespace"], &saved["spec"]["containers"][0]["image"]],
+            ["Pod", "shop", "i"]
+        );
+        assert!(saved["spec"]["nodeName"].is_null() && saved["metadata"]["uid"].is_null(), "{saved}");
+        Ok(())
+    }
 }
