@@ -35,6 +35,13 @@ impl NodeNetwork {
             return Ok(Self::External);
         }
         if let Some(directory) = &node.flags.cni_conf_dir {
+            let state_dir = node.data_dir.join(NETWORK);
+            let purged = isopod_files::blocking::future(async move {
+                isopod_network::purge::purge_replaced(&state_dir).await
+            });
+            if let Err(error) = purged.await {
+                warn!(error = error.report(), "failed to remove the built-in pod network");
+            }
             return Self::plugins(&node.data_dir, directory, &node.flags.cni_bin_dir);
         }
         let recorder =

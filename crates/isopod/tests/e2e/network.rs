@@ -325,6 +325,20 @@ fn an_existing_cluster_converts_to_dual_stack() -> Result<()> {
     sandbox!();
     let mut cluster = cluster_with(&[])?;
     cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
+    cluster.kubectl(&["create", "ingress", "web", "--class=isopod", "--rule=/*=echo:80"])?;
+    let ingress_has = |cluster: &Cluster, count: usize| {
+        until("the ingress controller's Service has the cluster's families", MINUTE, || {
+            let ips = cluster.kubectl(&[
+                "get",
+                "-n=kube-system",
+                "service/ingress-80",
+                "-o=jsonpath={.spec.clusterIPs[*]}",
+            ])?;
+            ensure!(ips.split_whitespace().count() == count, "{ips}");
+            Ok(())
+        })
+    };
+    ingress_has(&cluster, 1)?;
     cluster.terminate()?;
     for flag in ["--cluster-cidr", "10.42.0.0/16,fd42::/48"] {
         cluster.add_flag(flag);
@@ -347,6 +361,7 @@ fn an_existing_cluster_converts_to_dual_stack() -> Result<()> {
         ensure!(ranges.split_whitespace().count() == 2, "{ranges}");
         Ok(())
     })?;
+    ingress_has(&cluster, 2)?;
     cluster.kubectl(&["rollout", "restart", "deployment/echo"])?;
     cluster.kubectl(&["rollout", "status", "deployment/echo", "--timeout=60s"])?;
     let patch = r#"{"spec":{"ipFamilyPolicy":"PreferDualStack"}}"#;
@@ -368,6 +383,11 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
     let directory = cluster.directory.path().join("net.d");
     std::fs::create_dir(&directory)?;
+    // The bridge of the built-in network has the subnet that the plugins use below.
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    run_ok(cluster.host.command("ip").args(["link", "show", "isopod0"]))?;
+    cluster.terminate()?;
     for flag in ["--cni-conf-dir", &directory.to_string_lossy(), "--cni-bin-dir", PLUGINS] {
         cluster.add_flag(flag);
     }

@@ -10,7 +10,8 @@ use isopod_api::kind::{ApiObject, BuiltInKind};
 use isopod_api::view::AnyObject;
 use isopod_api::view::View;
 use isopod_api::view::core::{
-    IPFamilyPolicy, Node, Service, ServiceExternalTrafficPolicy, ServicePort, ServiceSpec, ServiceType,
+    IPFamily, IPFamilyPolicy, Node, Service, ServiceExternalTrafficPolicy, ServicePort, ServiceSpec,
+    ServiceType,
 };
 use isopod_api::view::discovery::{AddressType, Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use isopod_api::view::meta::{ObjectMeta, OwnerReference};
@@ -149,12 +150,22 @@ fn service(socket: Socket) -> Service {
     service
 }
 
-/// Adds the second IP family to a Service that an earlier release created. If an administrator has set the field, this
-/// is a conflict and changes nothing.
-async fn make_dual_stack(services: &Api<Service>, name: &str) -> Result<(), kube::Error> {
-    let spec = ServiceSpec::default().with(ServiceSpec::IP_FAMILY_POLICY, IPFamilyPolicy::PreferDualStack);
-    let service = Service::named("", name).with(Service::SPEC, spec);
-    settled(services.patch(name, &PatchParams::apply(MANAGER), &Patch::Apply(service)).await)
+/// Adds the second IP family to a Service from before the cluster had it, or that an earlier release created. If an
+/// administrator has set one of the fields, this is a conflict and changes nothing.
+async fn make_dual_stack(services: &Api<Service>, old: &Service) -> Result<(), kube::Error> {
+    let mut families = vec![IPFamily::IPv4, IPFamily::IPv6];
+    if old.spec().ip_families().iter().any(|family| family == IPFamily::IPv6) {
+        families.reverse();
+    }
+    let spec = ServiceSpec::default()
+        .with(ServiceSpec::IP_FAMILY_POLICY, IPFamilyPolicy::PreferDualStack)
+        .with(ServiceSpec::IP_FAMILIES, families);
+    let service = Service::named("", old.name()).with(Service::SPEC, spec);
+    match services.patch(old.name(), &PatchParams::apply(MANAGER), &Patch::Apply(service)).await {
+        // Only the nodes have both families.
+        Err(error) if isopod_client::api_error::has_code(&error, 422) => Ok(()),
+        patched => settled(patched),
+    }
 }
 
 fn slice(socket: Socket, at: SocketAddr, node: &Announcement, is_agent: bool) -> EndpointSlice {
@@ -264,10 +275,8 @@ async fn publish_services(
         match missing.remove(name) {
             None if is_pinned(service) => {}
             None => delete(services, service).await?,
-            Some((_, at))
-                if at.len() > 1 && service.spec().ip_family_policy() == IPFamilyPolicy::SingleStack =>
-            {
-                make_dual_stack(services, name).await?;
+            Some((_, at)) if at.len() > 1 && service.spec().ip_families().len() == 1 => {
+                make_dual_stack(services, service).await?;
             }
             Some(_) => {}
         }

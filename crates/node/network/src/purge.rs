@@ -39,6 +39,23 @@ pub fn purge(state_dir: &Path) -> BoxFuture<'_, Result<(), Error>> {
     })
 }
 
+/// Removes the links, rules and addresses that the built-in network has left, on a node that now uses CNI plugins. The
+/// bridge's route would take the traffic of their pods. The host firewall and the load balancer see to their own state.
+pub fn purge_replaced(state_dir: &Path) -> BoxFuture<'_, Result<(), Error>> {
+    Box::pin(async move {
+        let cidrs = state_dir.join("pod-cidrs");
+        if !cidrs.exists() {
+            return Ok(());
+        }
+        for table in [TABLE, overlay::TABLE] {
+            tables::remove(table).await.map_err(Error::Tables)?;
+        }
+        purge_links().await?;
+        removed(std::fs::remove_dir_all(state_dir.join("addresses")), state_dir)?;
+        removed(std::fs::remove_file(&cidrs), &cidrs)
+    })
+}
+
 /// The next start copes with the files on a disk that has turned read-only, as after a power failure.
 fn removed(result: std::io::Result<()>, path: &Path) -> Result<(), Error> {
     match result {
