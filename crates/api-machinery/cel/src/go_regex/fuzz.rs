@@ -1,4 +1,4 @@
-//! Fuzz target for patterns and the texts that they match. See docs/fuzzing.md.
+//! Fuzz target for patterns and the texts that they match. See fuzz/README.md.
 
 use isopod_fuzzing::Target;
 use regex_automata::meta;

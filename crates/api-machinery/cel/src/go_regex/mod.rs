@@ -168,6 +168,14 @@ mod tests {
     }
 
     #[test]
+    fn a_long_pattern_of_unterminated_names_is_translated_whole() {
+        for name in ["[[:", r"\x{", r"\p{"] {
+            let translated = translate::translate(&(name.repeat(1 << 19) + "end"));
+            assert!(translated.text.len() >= 3 << 19, "{name}");
+        }
+    }
+
+    #[test]
     fn errors_name_their_cause() {
         for (pattern, why) in [
             ("(a", "missing closing ): `(a`"),

@@ -36,6 +36,12 @@ pub(crate) fn translate(pattern: &str) -> Translation {
     Translation { text: this.out, nested_repetition, unicode_classes: this.unicode_classes }
 }
 
+/// Where the name of a class or the code of a character ends. Searching all of a text for each would take quadratic time.
+fn end_of_name(text: &str, terminator: &str) -> Option<usize> {
+    const NAME_BYTES_MAX: usize = 256;
+    text[..text.floor_char_boundary(NAME_BYTES_MAX)].find(terminator)
+}
+
 /// The length of the repetition operator that starts a text, with its `?`.
 fn repetition(text: &str) -> Option<usize> {
     let length = match text.as_bytes().first()? {
@@ -114,7 +120,10 @@ impl Translator<'_> {
             'w' => "0-9A-Za-z_",
             's' => "\\t\\n\\x0C\\r\\x20",
             'p' => {
-                let braced = after.strip_prefix('{').and_then(|name| name.split_once('}'));
+                let braced = after.strip_prefix('{').and_then(|name| {
+                    let end = end_of_name(name, "}")?;
+                    Some((&name[..end], &name[end + 1..]))
+                });
                 let Some((mut name, rest)) = braced.or_else(|| after.split_at_checked(1)) else {
                     return false;
                 };
@@ -148,7 +157,7 @@ impl Translator<'_> {
                 self.out.extend(other);
                 let digits = match other {
                     Some('x' | 'u' | 'U') if self.rest.starts_with('{') => {
-                        self.rest.find('}').map_or(0, |end| end + 1)
+                        end_of_name(self.rest, "}").map_or(0, |end| end + 1)
                     }
                     Some('x') => self.hex_digits(2),
                     Some('u') => self.hex_digits(4),
@@ -174,7 +183,7 @@ impl Translator<'_> {
             if !std::mem::take(&mut first) && self.skip("]") {
                 return self.out.push(']');
             }
-            if let Some(length) = self.rest.strip_prefix("[:").and_then(|name| name.find(":]")) {
+            if let Some(length) = self.rest.strip_prefix("[:").and_then(|name| end_of_name(name, ":]")) {
                 self.copy(length + 4);
             } else if !self.named_class() {
                 self.class_member();

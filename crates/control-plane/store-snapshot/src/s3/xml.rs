@@ -57,7 +57,10 @@ fn unescape(text: &str) -> String {
     let mut rest = text;
     while let Some((before, after)) = rest.split_once('&') {
         plain.push_str(before);
-        let known = after.split_once(';').and_then(|(entity, after)| Some((character(entity)?, after)));
+        // The search ends at the next `&`, or many of them would take quadratic time.
+        let known = after
+            .find([';', '&'])
+            .and_then(|end| Some((character(&after[..end])?, after[end..].strip_prefix(';')?)));
         match known {
             Some((character, after)) => {
                 plain.push(character);
@@ -128,6 +131,8 @@ mod tests {
             unescape("a&b &nope; &#x110000; &#99999999999; &"),
             "a&b &nope; &#x110000; &#99999999999; &"
         );
+        let ampersands = "&".repeat(2 << 20);
+        assert!(unescape(&format!("{ampersands}&amp&lt;")) == format!("{ampersands}&amp<"));
         assert_eq!(unescape(&escape(r#"<a "b"> & c"#)), r#"<a "b"> & c"#);
     }
 
