@@ -3,6 +3,8 @@
 
 use super::list::Command;
 use crate::Error;
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -86,16 +88,20 @@ async fn output(
         }
     }
     process.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
-    let mut child = process.spawn()?;
+    let mut child = process.process_group(0).spawn()?;
+    let group = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw);
     let mut stdin = child.stdin.take().expect("stdin is piped");
     let feed = async move {
         // If the process has already failed, its exit code reports that.
         let _ = stdin.write_all(input.to_string().as_bytes()).await;
     };
     let both = async { tokio::join!(feed, child.wait_with_output()).1 };
-    tokio::time::timeout(TIMEOUT, both)
-        .await
-        .map_err(|_| std::io::Error::other(format!("no answer in {} s", TIMEOUT.as_secs())))?
+    tokio::time::timeout(TIMEOUT, both).await.unwrap_or_else(|_| {
+        tracing::warn!(plugin = %path.display(), command = command.word(), "CNI plugin timed out");
+        // With its children, such as an IPAM plugin that holds a lock.
+        let _ = group.map(|group| killpg(group, Signal::SIGKILL));
+        Err(std::io::Error::other(format!("no answer in {} s", TIMEOUT.as_secs())))
+    })
 }
 
 #[cfg(test)]
@@ -120,14 +126,34 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_plugin_that_does_not_answer_times_out() {
+    #[tokio::test]
+    async fn a_plugin_that_does_not_answer_is_killed_with_its_children() {
         let (directories, input) = (["/bin".into()], serde_json::json!({}));
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("stuck");
-        std::fs::write(&path, "#!/bin/sh\nexec sleep 600\n").unwrap();
+        let pid_file = directory.path().join("child");
+        std::fs::write(&path, format!("#!/bin/sh\nsleep 600 &\necho $! > {}\nwait\n", pid_file.display()))
+            .unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
-        let error = output(&path, &directories, Command::Add, &Attachment::default(), &input).await;
+        let child = async {
+            loop {
+                if let Some(pid) = std::fs::read_to_string(&pid_file).unwrap_or_default().strip_suffix('\n') {
+                    tokio::time::pause();
+                    return pid.to_owned();
+                }
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let attachment = Attachment::default();
+        let (error, child) =
+            tokio::join!(output(&path, &directories, Command::Add, &attachment, &input), child);
         assert_eq!(error.unwrap_err().to_string(), "no answer in 60 s");
+        tokio::time::resume();
+        let ended = async {
+            while std::fs::read(format!("/proc/{child}/cmdline")).is_ok_and(|line| !line.is_empty()) {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        tokio::time::timeout(TIMEOUT, ended).await.unwrap();
     }
 }
