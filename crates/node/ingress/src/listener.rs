@@ -31,8 +31,6 @@ use tokio_util::sync::CancellationToken;
 const PORTS_FROM: u16 = 20_000;
 /// Below the NodePort range.
 const PORTS_TO: u16 = 29_999;
-/// Pause after a failed accept, most likely for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for all that precedes the payload: the PROXY protocol header and the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// `TCP_USER_TIMEOUT`: how long a client may leave data unread or keepalive probes unanswered.
@@ -108,8 +106,7 @@ impl Listener {
             let (stream, peer) = match accepted {
                 Ok(accepted) => accepted,
                 Err(error) => {
-                    tracing::warn!(%error, port, "failed to accept ingress connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    isopod_connections::limits::pause_after_failed_accept("ingress", &error).await;
                     continue;
                 }
             };

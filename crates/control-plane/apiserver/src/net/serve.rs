@@ -21,7 +21,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use isopod_connections::handover::{InFlight, Stage};
-use isopod_connections::limits::{Activity, ConnectionLimit, GuardedBody, Permit};
+use isopod_connections::limits::{Activity, ConnectionLimit, GuardedBody, Permit, pause_after_failed_accept};
 use isopod_http_connection::{
     BufferedStream, Connection, Dialect, DrainedBody, Requests, Tolerant, restore_target,
 };
@@ -39,9 +39,6 @@ use crate::body::{Body, BoxError};
 use crate::layers::PeerCertificates;
 use crate::limits;
 use crate::server::ApiServer;
-
-/// The delay after a failed accept, which usually means that file descriptors ran out.
-const ACCEPT_PAUSE: std::time::Duration = std::time::Duration::from_millis(100);
 
 /// Data of one HTTP/2 stream that may wait for the socket before its body is asked for more. It also bounds what a
 /// stream produces in one poll.
@@ -84,8 +81,7 @@ impl ApiServer {
                 let (stream, from) = match accepted {
                     Ok(accepted) => accepted,
                     Err(error) => {
-                        tracing::warn!(%error, "failed to accept connection");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                        pause_after_failed_accept("API server", &error).await;
                         continue;
                     }
                 };

@@ -22,8 +22,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::limits::is_within_share;
 
-/// Pause after a failed accept: without file descriptors the next one fails too.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// The time between two warnings about a full listener.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// A /64 may hold this many times as many connections as remain free.
@@ -111,10 +109,7 @@ impl ConnectionLimit {
                         return (stream, peer, permit);
                     }
                 }
-                Err(error) => {
-                    tracing::warn!(listener = self.0.listener, %error, "failed to accept connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                }
+                Err(error) => super::pause_after_failed_accept(self.0.listener, &error).await,
             }
         }
     }

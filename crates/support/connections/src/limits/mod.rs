@@ -16,6 +16,7 @@
 
 #![warn(missing_docs)]
 
+mod accept;
 mod activity;
 mod body;
 mod connections;
@@ -24,6 +25,7 @@ mod keyed;
 mod requests;
 mod shares;
 
+pub use accept::pause_after_failed_accept;
 pub use activity::{ActiveRequest, Activity, IDLE_TIMEOUT};
 pub use body::GuardedBody;
 pub use connections::{ConnectionLimit, Permit, open_files_max};
