@@ -70,6 +70,9 @@ pub fn obstacles(
     ] {
         routes.iter().for_each(|route| add(kind, route, of_route(route)));
     }
+    for set in &world.listener_sets {
+        add(Kind::ListenerSet, set, Vec::from_iter(invalid_sharing(set)));
+    }
     all
 }
 
@@ -99,18 +102,20 @@ fn of_ingress(ingress: &Item<'_>, lookup: &dyn Lookup, taken: &BTreeMap<Socket, 
     findings
 }
 
-/// Checks the annotations that both Ingresses and Gateways can have.
-fn of_common_annotations(item: &Item<'_>, lookup: &dyn Lookup) -> Vec<Finding> {
-    let mut findings = Vec::new();
+fn invalid_sharing(item: &Item<'_>) -> Option<Finding> {
     let is_valid =
         |name: &str| ["", "*"].contains(&name) || isopod_api::names::is_dns1123_label(name).is_empty();
     let mut names = item.annotation(SHARE_HOSTS_WITH).unwrap_or_default().split(',').map(str::trim);
-    if let Some(name) = names.find(|name| !is_valid(name)) {
-        let text = format!(
-            "Annotation {SHARE_HOSTS_WITH} must be * or namespaces separated by commas; \"{name:.63}\" matches none"
-        );
-        findings.push((INVALID_ANNOTATION, text));
-    }
+    let name = names.find(|name| !is_valid(name))?;
+    let text = format!(
+        "Annotation {SHARE_HOSTS_WITH} must be * or namespaces separated by commas; \"{name:.63}\" matches none"
+    );
+    Some((INVALID_ANNOTATION, text))
+}
+
+/// Checks the annotations that both Ingresses and Gateways can have.
+fn of_common_annotations(item: &Item<'_>, lookup: &dyn Lookup) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(invalid_sharing(item));
     if item.annotation(ACME_RETRY).is_some() && !lookup.orders_certificates() {
         let text = format!(
             "Annotation {ACME_RETRY} has no effect, because ACME is off: start the servers with --acme-email"
@@ -240,5 +245,6 @@ fn of_route(route: &Item<'_>) -> Vec<Finding> {
         .filter(|condition| condition.reason() == BACKEND_NOT_FOUND)
         .filter_map(|condition| non_empty(condition.message()))
         .map(|cause| (BACKEND_NOT_FOUND, format!("{cause}: correct the route's backendRefs or the Service")))
+        .chain(invalid_sharing(route))
         .collect()
 }

@@ -51,8 +51,14 @@ const VITAL: [&str; 2] = ["etcd", "kubelet"];
 pub fn prepare(path: &Path) -> Result<()> {
     require_mounted(path)?;
     if !path.exists() {
-        // The record says that the disk is mounted, so it is a new one.
-        if let (Ok(target), true) = (path.read_link(), record_of(path).exists()) {
+        if let Ok(target) = path.read_link() {
+            anyhow::ensure!(
+                record_of(path).exists(),
+                "{} is a symlink to {}, which does not exist: mount its disk, or create the directory",
+                path.display(),
+                target.display()
+            );
+            // The record says that the disk is mounted, so it is a new one.
             isopod_pki::make_directory(&path.with_file_name(target))?;
         }
         foreign_entries::require_safe_place(path, false)?;
@@ -296,6 +302,15 @@ mod tests {
             assert!(error.contains("belongs to user 12345, but isopod runs as user 0"), "{error}");
             assert_eq!(mode(&theirs), 0o755);
         }
+    }
+
+    #[test]
+    fn a_dangling_symlink_is_refused_by_its_target() {
+        let tmp = tempfile::tempdir().unwrap();
+        let link = tmp.path().join("data");
+        std::os::unix::fs::symlink("disk/isopod", &link).unwrap();
+        let error = prepare(&link).unwrap_err().to_string();
+        assert!(error.contains("data is a symlink to disk/isopod, which does not exist"), "{error}");
     }
 
     #[test]

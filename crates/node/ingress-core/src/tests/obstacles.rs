@@ -72,6 +72,16 @@ fn acme_annotation_is_reported_while_acme_is_off_and_the_secret_is_missing() {
 }
 
 #[test]
+fn a_bad_list_of_namespaces_is_reported_on_routes_and_listener_sets() {
+    for kind in ["HTTPRoute", "ListenerSet"] {
+        let mut objects = Objects::default();
+        objects.add(kind, "web", json!({}));
+        objects.0[0].1.annotations_mut().insert("isopod.io/share-hosts-with", "team-*");
+        assert!(findings(&objects, &[]).concat().starts_with("InvalidAnnotation"), "{kind}");
+    }
+}
+
+#[test]
 fn own_annotations_without_effect_are_reported() {
     for (key, value, want) in [
         ("isopod.io/https-redirect", "false", ""),

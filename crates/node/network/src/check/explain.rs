@@ -143,7 +143,8 @@ fn between_nodes(node: OtherNode) -> String {
         ),
         (Carrier::Direct, Some((ip, true))) => format!(
             "although the node {ip} answers at its own address: {THERE}, the network drops packets with pod addresses, \
-             as cloud networks do, so allow UDP port {vxlan} for the overlay network {WHERE}"
+             as cloud networks do; the node switches to the overlay network within 30 s, and if this check still fails \
+             then, allow UDP port {vxlan} {WHERE}"
         ),
         (Carrier::Vxlan, Some((ip, true))) => format!(
             "although the node {ip} answers, but not through VXLAN: {THERE}, allow UDP port {vxlan} {WHERE}"

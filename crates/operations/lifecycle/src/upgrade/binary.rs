@@ -255,7 +255,12 @@ impl Binaries {
         let failed = || format!("failed to run {} {flag}", self.path(digest).display());
         let output = tokio::time::timeout(VERSION_TIME_MAX, finished).await.with_context(failed)?;
         let output = output.with_context(failed)?;
-        ensure!(output.status.success(), "{}: {}", failed(), output.status);
+        let hint = if output.status.code().is_none() {
+            "; the file may be truncated: download it again"
+        } else {
+            ""
+        };
+        ensure!(output.status.success(), "{}: {}{hint}", failed(), output.status);
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
@@ -332,6 +337,18 @@ mod tests {
         store.reinstall_own(&digest, Path::new(OWN))?;
         std::fs::write(&file, elf(1, [62, 0]))?;
         assert!(store.reinstall_own(&digest, &file).is_err());
+        Ok(())
+    }
+
+    #[tokio::test]
+    async fn a_truncated_binary_is_named_as_the_likely_cause_of_a_crash() -> Result<()> {
+        let directory = tempfile::tempdir()?;
+        let (store, file) = (Binaries::open(directory.path())?, directory.path().join("isopod"));
+        std::fs::write(&file, &std::fs::read("/bin/true")?[..4096])?;
+        let digest = Binary::read(&file)?.digest;
+        store.add(&file, &digest)?;
+        let error = store.output(&digest, "--version").await.expect_err("it crashes").to_string();
+        assert!(error.ends_with("the file may be truncated: download it again"), "{error}");
         Ok(())
     }
 
