@@ -61,7 +61,7 @@ impl Table {
     }
 }
 
-/// A row of the table of headlines, which the README repeats.
+/// A row of the table of headlines, which the README repeats. Of several figures for one row, it has the largest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs, reason = "`label` describes each row")]
 pub enum Headline {
@@ -72,11 +72,12 @@ pub enum Headline {
     HundredPods,
     CpuRatio,
     MemoryRatio,
+    PowerLoss,
 }
 
 impl Headline {
     /// Every row.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Startup,
         Self::PodStartup,
         Self::LocalCluster,
@@ -84,18 +85,29 @@ impl Headline {
         Self::HundredPods,
         Self::CpuRatio,
         Self::MemoryRatio,
+        Self::PowerLoss,
     ];
 
     /// The first cell of the row.
     pub fn label(self) -> &'static str {
         match self {
-            Self::Startup => "Startup to node Ready, with an empty data directory",
-            Self::PodStartup => "Pod startup latency, from creation to running container (median)",
-            Self::LocalCluster => "Startup of a local cluster of three nodes",
-            Self::IdleMemory => "Idle memory of the whole server",
-            Self::HundredPods => "Memory of the server and the shims with 100 pods",
-            Self::CpuRatio => "CPU time of upstream's API server and etcd, relative to isopod's",
-            Self::MemoryRatio => "Memory of upstream's API server and etcd, relative to isopod's",
+            Self::Startup => "Time from a first start to a Ready node",
+            Self::PodStartup => "Time from a pod's creation to its running container (median)",
+            Self::LocalCluster => "Time to start a local cluster of three nodes",
+            Self::IdleMemory => "Memory of an idle server",
+            Self::HundredPods => "Memory of a server with 100 pods",
+            Self::CpuRatio => "CPU time of the API server and the store under load",
+            Self::MemoryRatio => "Their memory after that load",
+            Self::PowerLoss => "Time for which requests fail when one of five machines loses power",
+        }
+    }
+
+    /// What follows a ratio, to say which side is better.
+    pub fn comparison(self) -> &'static str {
+        match self {
+            Self::CpuRatio => " less CPU than upstream",
+            Self::MemoryRatio => " less memory than upstream",
+            _ => "",
         }
     }
 }

@@ -1,33 +1,26 @@
-//! The table of headline figures, which has one column for `make build` and one for the published build.
+//! The table of headline figures, which the README repeats.
 
-use super::origin::Build;
 use super::records::Records;
 use isopod_figures::Headline;
 
-const HEAD: &str = "| Measurement | `make build` | Published build |\n|---|---|---|";
-/// The builds of the columns.
-const BUILDS: [Build; 2] = [Build::Make, Build::Published];
-/// Ends a cell that is not of the page's commit and machine.
+const HEAD: &str = "| Measurement (less is better) | Result |\n|---|---|";
+/// Ends a cell that is not of the page's commit, build and machine.
 const EARLIER: &str = " (earlier figure)";
 const NOT_MEASURED: &str = "not measured";
 
-/// Fills the column of the records' build. `is_current` says whether the table is of their commit and machine.
+/// Fills in what the records have. `is_current` says whether the table is of their commit, build and machine.
 pub(super) fn update(table: &str, records: &Records, is_current: bool) -> String {
     let line = |headline: Headline| {
         let start = format!("| {} | ", headline.label());
         let old = table.lines().find_map(|line| line.strip_prefix(&start)?.strip_suffix(" |"));
-        let mut old = old.into_iter().flat_map(|cells| cells.split(" | "));
-        let mut figures = records.tables.values().flatten().flat_map(|row| &row.figures);
-        let measured = figures.find(|figure| figure.headline == Some(headline));
-        let cells = BUILDS.map(|build| {
-            let old = old.next().unwrap_or(NOT_MEASURED);
-            match measured.filter(|_| build == records.origin.build) {
-                Some(figure) => figure.text(),
-                None if is_current || old == NOT_MEASURED || old.ends_with(EARLIER) => old.to_owned(),
-                None => format!("{old}{EARLIER}"),
-            }
-        });
-        format!("\n{start}{} |", cells.join(" | "))
+        let figures = records.tables.values().flatten().flat_map(|row| &row.figures);
+        let figures = figures.filter(|figure| figure.headline == Some(headline));
+        let cell = match (figures.max_by(|a, b| a.value.total_cmp(&b.value)), old.unwrap_or(NOT_MEASURED)) {
+            (Some(figure), _) => figure.text() + headline.comparison(),
+            (None, old) if is_current || old == NOT_MEASURED || old.ends_with(EARLIER) => old.to_owned(),
+            (None, old) => format!("{old}{EARLIER}"),
+        };
+        format!("\n{start}{cell} |")
     };
     HEAD.to_owned() + &Headline::ALL.map(line).concat()
 }
@@ -35,33 +28,35 @@ pub(super) fn update(table: &str, records: &Records, is_current: bool) -> String
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::figures::origin::Build;
     use crate::figures::records::tests::{origin, run};
     use isopod_figures::{Table, Unit};
 
-    fn startup(build: Build, milliseconds: f64) -> Records {
-        let row = Table::Node.row("startup").result(milliseconds, Unit::Milliseconds);
-        Records::parse(&run(&origin("abc", build), vec![row.headline(Headline::Startup)])).unwrap()
+    fn records(headline: Headline, values: &[f64], unit: Unit) -> Records {
+        let rows = values.iter().map(|value| Table::Node.row("any").result(*value, unit).headline(headline));
+        Records::parse(&run(&origin("abc", Build::Make), rows.collect())).unwrap()
     }
 
-    fn cells(table: &str) -> &str {
-        table.lines().find_map(|line| line.split_once(Headline::Startup.label())).unwrap().1
-    }
-
-    #[test]
-    fn each_build_fills_its_own_column() {
-        let table = update("", &startup(Build::Make, 200.0), false);
-        assert_eq!(cells(&table), " | 200 ms | not measured |");
-        let table = update(&table, &startup(Build::Published, 150.0), true);
-        assert_eq!(cells(&table), " | 200 ms | 150 ms |");
-        assert_eq!(table.lines().count(), 2 + Headline::ALL.len());
+    fn cell(table: &str, headline: Headline) -> &str {
+        table.lines().find_map(|line| line.split_once(headline.label())).unwrap().1
     }
 
     #[test]
-    fn new_commit_marks_the_other_column_as_earlier_once() {
-        let mut table = update("", &startup(Build::Published, 150.0), false);
+    fn a_ratio_says_which_side_is_better_and_the_longest_of_several_times_counts() {
+        let table = update("", &records(Headline::CpuRatio, &[12.0], Unit::Times), false);
+        let table = update(&table, &records(Headline::PowerLoss, &[2.0, 4.0, 3.0], Unit::Seconds), true);
+        assert_eq!(
+            [Headline::CpuRatio, Headline::PowerLoss, Headline::Startup].map(|row| cell(&table, row)),
+            [" | 12× less CPU than upstream |", " | 4 s |", " | not measured |"]
+        );
+    }
+
+    #[test]
+    fn new_commit_marks_the_other_rows_as_earlier_once() {
+        let mut table = update("", &records(Headline::Startup, &[150.0], Unit::Milliseconds), false);
         for _ in 0..2 {
-            table = update(&table, &startup(Build::Make, 190.0), false);
-            assert_eq!(cells(&table), " | 190 ms | 150 ms (earlier figure) |");
+            table = update(&table, &records(Headline::PodStartup, &[40.0], Unit::Milliseconds), false);
+            assert_eq!(cell(&table, Headline::Startup), " | 150 ms (earlier figure) |");
         }
     }
 }

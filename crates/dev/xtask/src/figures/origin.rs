@@ -16,6 +16,15 @@ pub(super) enum Build {
     Published,
 }
 
+impl fmt::Display for Build {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Make => "`make build`",
+            Self::Published => "`make release` with PGO",
+        })
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Origin {
     /// The full hash.
@@ -35,7 +44,7 @@ impl Origin {
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Commit: `{:.8}`; machine: {}.", self.commit, self.machine)
+        write!(f, "Commit: `{:.8}`; build: {}; machine: {}.", self.commit, self.build, self.machine)
     }
 }
 

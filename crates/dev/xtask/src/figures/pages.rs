@@ -3,7 +3,6 @@
 //! A region is the text between `<!-- figures: NAME -->` and `<!-- end -->`. A table without a region is not published.
 //! When the page's line about commit and machine changes, what the records lack keeps its values and is marked as earlier.
 
-use super::origin::Build;
 use super::records::Records;
 use super::{headlines, table};
 use anyhow::{Context, Result, bail};
@@ -38,7 +37,6 @@ fn region<'a>(page: &'a str, name: &str) -> Result<&'a str> {
     Ok(text.with_context(|| format!("the region {name} is missing"))?.0.trim())
 }
 
-/// The tables are of `make build`; the published build has only its column of the headlines.
 pub(super) fn performance(page: &str, records: &Records) -> Result<String> {
     let origin = records.origin.to_string();
     let is_current = region(page, ORIGIN)? == origin;
@@ -47,7 +45,7 @@ pub(super) fn performance(page: &str, records: &Records) -> Result<String> {
         HEADLINES => Ok(headlines::update(text, records, is_current)),
         _ => {
             let table: Table = serde_json::from_value(name.into())?;
-            Ok(match records.tables.get(&table).filter(|_| records.origin.build == Build::Make) {
+            Ok(match records.tables.get(&table) {
                 Some(rows) => table::render(rows),
                 None if is_current || text.starts_with(EARLIER_TABLE) => text.to_owned(),
                 None => format!("{EARLIER_TABLE}\n\n{text}"),
@@ -59,7 +57,7 @@ pub(super) fn performance(page: &str, records: &Records) -> Result<String> {
 /// Repeats the headlines of the page that [`performance`] has written.
 pub(super) fn readme(page: &str, performance: &str, records: &Records) -> Result<String> {
     rewrite(page, |name, _| match name {
-        MACHINE => Ok(format!("Measured on {}.", records.origin.machine)),
+        MACHINE => Ok(format!("Measured with {} on {}.", records.origin.build, records.origin.machine)),
         HEADLINES => Ok(region(performance, HEADLINES)?.to_owned()),
         _ => bail!("unknown region {name}"),
     })
@@ -68,6 +66,7 @@ pub(super) fn readme(page: &str, performance: &str, records: &Records) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::figures::origin::Build;
     use crate::figures::records::tests::{origin, run};
     use isopod_figures::{Headline, Row, Unit};
 
@@ -109,7 +108,7 @@ Prose.
 # Performance
 <!-- figures: origin -->
 
-Commit: `01234567`; machine: 2 cores.
+Commit: `01234567`; build: `make build`; machine: 2 cores.
 
 <!-- end -->
 <!-- figures: Node -->
@@ -142,15 +141,11 @@ Prose.
     }
 
     #[test]
-    fn published_build_changes_only_the_headlines_of_both_pages() {
-        let made_locally = performance(COMMITTED_PAGE, &records(Build::Make, vec![startup(123.0)])).unwrap();
+    fn readme_gets_the_headlines_the_build_and_the_machine() {
         let published = records(Build::Published, vec![startup(45.0)]);
-        let page = performance(&made_locally, &published).unwrap();
-        let rest = |page: &str| page.replace(region(page, HEADLINES).unwrap(), "");
-        assert_eq!(rest(&page), rest(&made_locally));
-
+        let page = performance(COMMITTED_PAGE, &published).unwrap();
         let readme = readme(COMMITTED_README, &page, &published).unwrap();
-        assert!(readme.contains("| 123 ms | 45 ms |") && readme.contains("on 2 cores."), "{readme}");
+        assert!(readme.contains("| 45 ms |") && readme.contains("with PGO on 2 cores."), "{readme}");
         assert!(!readme.contains("01234567"), "{readme}");
     }
 

@@ -1,4 +1,6 @@
 //! Renders rows as a Markdown table. Lines and columns keep the order in which they were first reported.
+//!
+//! Budgets are left out: a benchmark prints them.
 
 use isopod_figures::{Figure, Row};
 
@@ -13,20 +15,6 @@ fn distinct<T: PartialEq>(items: impl Iterator<Item = T>) -> Vec<T> {
     found
 }
 
-/// The budgets of a line. If it has several figures with one, those that miss it are named.
-fn budgets(figures: &[&Figure]) -> String {
-    let limits = distinct(figures.iter().filter_map(|figure| figure.budget_text())).join("; ");
-    let missed: Vec<&str> =
-        figures.iter().filter(|figure| figure.is_missed()).map(|figure| figure.column.as_str()).collect();
-    if missed.is_empty() {
-        limits
-    } else if figures.iter().filter(|figure| figure.budget.is_some()).count() == 1 {
-        format!("{limits}: **missed**")
-    } else {
-        format!("{limits}: **missed** ({})", missed.join("; "))
-    }
-}
-
 fn line(cells: &[impl AsRef<str>]) -> String {
     let mut line = "|".to_owned();
     for cell in cells {
@@ -37,12 +25,9 @@ fn line(cells: &[impl AsRef<str>]) -> String {
 }
 
 pub(super) fn render(rows: &[Row]) -> String {
-    let all = || rows.iter().flat_map(|row| &row.figures);
-    let columns = distinct(all().map(|figure| figure.column.as_str()));
-    let has_budgets = all().any(|figure| figure.budget.is_some());
+    let columns = distinct(rows.iter().flat_map(|row| &row.figures).map(|figure| figure.column.as_str()));
     let mut titles = vec!["Measurement"];
     titles.extend(&columns);
-    titles.extend(has_budgets.then_some("Budget"));
     let mut text = format!("{}|{}\n", line(&titles), "---|".repeat(titles.len()));
     for label in distinct(rows.iter().map(|row| row.label.as_str())) {
         let figures: Vec<&Figure> =
@@ -52,7 +37,6 @@ pub(super) fn render(rows: &[Row]) -> String {
             let figure = figures.iter().find(|figure| figure.column == *column);
             cells.push(figure.map(|figure| figure.text()).unwrap_or_default());
         }
-        cells.extend(has_budgets.then(|| budgets(&figures)));
         text += &line(&cells);
     }
     text
@@ -64,7 +48,7 @@ mod tests {
     use isopod_figures::{Table, Unit};
 
     #[test]
-    fn rows_with_one_label_share_a_line_and_missed_budgets_are_marked() {
+    fn rows_with_one_label_share_a_line_and_budgets_are_left_out() {
         let row = |label: &str, column: &str, value: f64| {
             Table::Services.row(label).column(column, value, Unit::Seconds)
         };
@@ -76,12 +60,12 @@ mod tests {
             row("stop", "userspace", 3.0),
         ];
         let expected = "\
-| Measurement | nftables | userspace | Budget |
-|---|---|---|---|
-| sync | 0.63 s | 0.15 s | 0.5 s: **missed** (nftables) |
-| change | 2 s | | 1 s: **missed** |
-| start | | 0.25 s | 1 s |
-| stop | | 3 s | |
+| Measurement | nftables | userspace |
+|---|---|---|
+| sync | 0.63 s | 0.15 s |
+| change | 2 s | |
+| start | | 0.25 s |
+| stop | | 3 s |
 ";
         assert_eq!(render(&rows), expected);
     }

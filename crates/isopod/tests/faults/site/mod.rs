@@ -228,7 +228,8 @@ fn report(label: &str, event: Event, streams: &[Stream], failed: &[&Visit], begu
     for Stream { name, .. } in streams {
         let last = failed.iter().filter(|visit| visit.stream == *name).map(|visit| visit.ended).max();
         let seconds = last.map_or(0.0, |last| last.saturating_duration_since(begun).as_secs_f64());
-        row = row.column(name, seconds, Unit::Seconds);
+        let headline = (event == Event::PowerLoss).then_some(isopod_figures::Headline::PowerLoss);
+        row = row.column(name, seconds, Unit::Seconds).headline(headline);
     }
     row.column("Failed requests", failed.len() as f64, Unit::Count)
         .at_most(streams.iter().all(|stream| event.is_harmless(stream)).then_some(0.0))
