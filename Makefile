@@ -1,4 +1,4 @@
-# What people run: up, down, check, test, test-all, bench, docs, release. docs/test-suites.md has the others.
+# What people run: up, down, check, test, test-all, bench, docs, release. crates/TESTING.md has the others.
 CARGO ?= cargo
 TARGET := $(shell rustc -vV | sed -n 's/^host: //p')
 BIN := $(or $(CARGO_TARGET_DIR),target)/$(TARGET)/release/isopod
@@ -80,7 +80,7 @@ pgo-profile:
 	@scripts/pgo-profile $(or $(CARGO_TARGET_DIR),target)/isopod-pgo-amd64.tar.gz
 
 # RELEASE_URL is the address at which the files will be published, and PGO_PROFILE the result of `make pgo-profile`; see
-# docs/releasing.md.
+# packaging/README.md.
 release:
 	@scripts/install-deps release
 	@for arch in $(ARCHITECTURES); do scripts/stage "build for $$arch" scripts/build-dist $$arch || exit; done
@@ -96,7 +96,7 @@ audit:
 	@scripts/install-deps deny
 	$(CARGO) deny check advisories
 
-# BENCH selects benchmarks, and `ISOPOD=PATH BUILD=published` measures the binary of a release; see docs/performance.md.
+# BENCH selects benchmarks; see crates/isopod/benches/README.md.
 bench: $(if $(ISOPOD),deps,build)
 	@[ -z "$(ISOPOD)" ] || [ -n "$$BUILD" ] || { echo "set BUILD to make or published, to say how ISOPOD was built" >&2; exit 1; }
 	@scripts/install-deps test

@@ -1,4 +1,4 @@
-# Runs for every change and for a release; see "Continuous integration" in docs/test-suites.md.
+# Runs for every change and for a release; see "Continuous integration" in crates/TESTING.md.
 name: CI
 
 on:

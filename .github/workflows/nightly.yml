@@ -1,4 +1,4 @@
-# The tests that take too long for every change; see "Continuous integration" in docs/test-suites.md.
+# The tests that take too long for every change; see "Continuous integration" in crates/TESTING.md.
 name: Nightly
 
 on:

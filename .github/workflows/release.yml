@@ -1,4 +1,4 @@
-# Tests, builds, signs and publishes a tag; see "Making a release" in docs/releasing.md.
+# Tests, builds, signs and publishes a tag; see "Making a release" in packaging/README.md.
 name: Release
 
 on:

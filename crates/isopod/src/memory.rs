@@ -4,7 +4,8 @@
 //! that is about to sleep checks whether the process has worked since the last release, and if so wakes a task that
 //! releases memory as soon as the process is quiet. An idle process has no timer for this.
 //!
-//! Not all memory returns after workloads are deleted: a few long-lived allocations keep mostly empty pages in use.
+//! After a burst of workloads has been deleted, the live heap returns to within a few MiB of its start. Resident memory does
+//! not, since a few surviving blocks keep each of mimalloc's 64 KiB pages.
 #![allow(unsafe_code, reason = "mimalloc's Rust crate does not export mi_collect")]
 
 use std::cell::Cell;

@@ -1,4 +1,4 @@
-//! Fuzz target for expressions. See docs/fuzzing.md.
+//! Fuzz target for expressions. See fuzz/README.md.
 //!
 //! Random text rarely parses, so the input selects tokens to concatenate. Built only for tests or with the `fuzzing`
 //! feature.

@@ -1,4 +1,4 @@
-//! Fuzz target for CRD schemas and their objects. See docs/fuzzing.md.
+//! Fuzz target for CRD schemas and their objects. See fuzz/README.md.
 //!
 //! Random text is rarely a schema, so the input is interpreted as instructions to build one. Built only for tests or
 //! with the `fuzzing` feature.

@@ -1,4 +1,4 @@
-//! Fuzz target for what a joining machine reads: its token, the join bundle and the node settings. See docs/fuzzing.md.
+//! Fuzz target for what a joining machine reads: its token, the join bundle and the node settings. See fuzz/README.md.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! Fuzz target for a snapshot's metadata and keys, its name, and S3's listings. See docs/fuzzing.md.
+//! Fuzz target for a snapshot's metadata and keys, its name, and S3's listings. See fuzz/README.md.
 //!
 //! The bbolt file around the metadata has a target in `isopod-etcd`.
 

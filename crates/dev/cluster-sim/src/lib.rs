@@ -1,4 +1,4 @@
-//! A deterministic simulation of a whole cluster: see docs/cluster-simulation.md.
+//! A deterministic simulation of a whole cluster: see crates/dev/cluster-sim/README.md.
 //!
 //! The product's API servers, controller managers, schedulers and kubelets run on one thread, with a virtual clock. Only
 //! their edges are simulated: the store, the network, the container runtime and a storage driver. A seed

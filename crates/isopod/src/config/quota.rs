@@ -1,6 +1,6 @@
 //! The quota of the embedded etcd: `--quota-backend-bytes`, or a default based on the available memory.
 //!
-//! The store keeps everything in memory and the watch cache holds a second copy, so the default is 25% of the memory
+//! The watch cache holds every object in memory, and so do the informers, so the default is 25% of the memory
 //! that the server may use. It is never below the *floor* of the data directory: 1.5× the size of the data when the
 //! directory was first opened (after an upgrade, a restore or a join). The floor is recorded once; otherwise every
 //! restart of a full store would raise its quota.

@@ -1,4 +1,4 @@
-//! Fuzz targets for DNS queries, their TCP framing, and the responses of upstream servers. See docs/fuzzing.md.
+//! Fuzz targets for DNS queries, their TCP framing, and the responses of upstream servers. See fuzz/README.md.
 //!
 //! Each accepts arbitrary bytes and panics only if an invariant is violated. They are compiled only for tests or with
 //! the `fuzzing` feature. The resolver has no upstream server, so they open no sockets.

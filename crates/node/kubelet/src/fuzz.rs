@@ -1,4 +1,4 @@
-//! Fuzz target for the node's end of a reverse tunnel. See docs/fuzzing.md.
+//! Fuzz target for the node's end of a reverse tunnel. See fuzz/README.md.
 //!
 //! The input describes HTTP/2 frames. The tunnel and the kubelet's port are in memory, and the clock is paused.
 

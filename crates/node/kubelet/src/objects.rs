@@ -39,7 +39,7 @@ impl Referable for Secret {
     }
 }
 
-/// A value of a Secret as text.
+/// A value of a Secret as text. Bytes that are not UTF-8 are replaced, as they are in the JSON that containerd gives runc.
 pub(crate) fn secret_text(data: &Base64) -> String {
     String::from_utf8_lossy(&data.decode()).into_owned()
 }

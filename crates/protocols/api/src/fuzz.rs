@@ -1,4 +1,4 @@
-//! Fuzz targets: objects in every encoding, patches, selectors and quantities. See docs/fuzzing.md.
+//! Fuzz targets: objects in every encoding, patches, selectors and quantities. See fuzz/README.md.
 //!
 //! Each function accepts arbitrary bytes and panics only if an invariant is violated. Built only for tests or with the
 //! `fuzzing` feature.

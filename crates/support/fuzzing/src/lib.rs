@@ -1,6 +1,6 @@
 //! What fuzz targets share: reading input as instructions, a safe place for files, and seeded runs in unit tests.
 //!
-//! Crates depend on it only for their tests and their `fuzzing` feature. See docs/fuzzing.md.
+//! Crates depend on it only for their tests and their `fuzzing` feature. See fuzz/README.md.
 
 mod input;
 mod mutation;

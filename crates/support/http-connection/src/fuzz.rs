@@ -1,4 +1,4 @@
-//! Fuzz target for the repair of HTTP messages. See docs/fuzzing.md.
+//! Fuzz target for the repair of HTTP messages. See fuzz/README.md.
 
 use std::io;
 use std::pin::Pin;

@@ -1,4 +1,4 @@
-//! Fuzz targets for certificate signing requests (CSRs) and certificates. See docs/fuzzing.md.
+//! Fuzz targets for certificate signing requests (CSRs) and certificates. See fuzz/README.md.
 //!
 //! The input is the content of a request or certificate, which the targets sign, so that it passes the signature check.
 

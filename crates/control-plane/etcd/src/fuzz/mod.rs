@@ -4,7 +4,7 @@
 //! so random bytes would be rejected at once. The targets therefore treat their input as instructions for building
 //! valid, nearly valid and invalid files and messages.
 //!
-//! They run under libFuzzer (`fuzz/`, see docs/fuzzing.md) and, on seeds and mutations, in this crate's tests. They are
+//! They run under libFuzzer (`fuzz/`, see fuzz/README.md) and, on seeds and mutations, in this crate's tests. They are
 //! compiled only for tests or with the `fuzzing` feature.
 
 mod checkpoint;

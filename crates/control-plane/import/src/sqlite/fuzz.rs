@@ -1,4 +1,4 @@
-//! Fuzz target for databases and their WALs. See docs/fuzzing.md.
+//! Fuzz target for databases and their WALs. See fuzz/README.md.
 //!
 //! The input edits a small valid database, and logs pages to a WAL with valid checksums.
 

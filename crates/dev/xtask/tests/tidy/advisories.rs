@@ -1,4 +1,4 @@
-//! docs/advisories.md: each guarded class names a test, each other class gives a reason, and each named test exists.
+//! crates/ADVISORIES.md: each guarded class names a test, each other class gives a reason, and each named test exists.
 
 use std::path::Path;
 
@@ -50,14 +50,14 @@ fn fault(row: &str, is_test: impl Fn(&str, &str) -> bool) -> Option<String> {
 
 #[test]
 fn every_class_of_vulnerability_names_an_existing_test_or_a_reason() {
-    let docs = root().join("docs");
-    let page = std::fs::read_to_string(docs.join("advisories.md")).expect("docs/advisories.md");
+    let crates = root().join("crates");
+    let page = std::fs::read_to_string(crates.join("ADVISORIES.md")).expect("crates/ADVISORIES.md");
     let (_, tables) = page.split_once(HEADER).expect("a table of classes");
     let is_row = |line: &&str| line.starts_with("| ") && *line != HEADER;
     let rows: Vec<&str> = tables.lines().filter(is_row).collect();
     assert!(!rows.is_empty());
     let faults: Vec<String> =
-        rows.iter().filter_map(|row| fault(row, |name, file| is_test_in(&docs.join(file), name))).collect();
+        rows.iter().filter_map(|row| fault(row, |name, file| is_test_in(&crates.join(file), name))).collect();
     assert!(faults.is_empty(), "\n{}", faults.join("\n"));
 }
 

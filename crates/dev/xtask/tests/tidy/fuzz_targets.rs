@@ -1,4 +1,4 @@
-//! The fuzz targets in the code are those in docs/fuzzing.md, by which `scripts/fuzz` finds them.
+//! The fuzz targets in the code are those in fuzz/README.md, by which `scripts/fuzz` finds them.
 
 use std::collections::BTreeSet;
 
@@ -27,15 +27,15 @@ fn in_code() -> BTreeSet<(String, String)> {
 }
 
 #[test]
-fn the_manual_lists_exactly_the_fuzz_targets() {
+fn the_readme_lists_exactly_the_fuzz_targets() {
     let row = |line: &str| {
         let (name, rest) = line.strip_prefix("| `")?.split_once("` | `")?;
         Some((name.to_owned(), rest.split_once('`')?.0.to_owned()))
     };
     let (listed, targets): (BTreeSet<_>, _) =
-        (read("docs/fuzzing.md").lines().filter_map(row).collect(), in_code());
+        (read("fuzz/README.md").lines().filter_map(row).collect(), in_code());
     let different: Vec<_> = listed.symmetric_difference(&targets).collect();
-    assert!(different.is_empty(), "only in docs/fuzzing.md, or only in the code: {different:?}");
+    assert!(different.is_empty(), "only in fuzz/README.md, or only in the code: {different:?}");
     let names: BTreeSet<_> = targets.iter().map(|(name, _)| name).collect();
     assert_eq!(names.len(), targets.len(), "two targets have one name");
 }

@@ -163,11 +163,11 @@ fn crate_dependencies_match_the_reviewed_list_and_the_layering() {
         }
     }
     let actual: Vec<String> = edges.into_iter().collect();
-    let path = root().join("docs/dependencies.txt");
+    let path = root().join("crates/dependencies.txt");
     if std::env::var_os("UPDATE_EXPECT").is_some() {
         std::fs::write(&path, actual.join("\n") + "\n").expect("written");
     }
-    let committed = std::fs::read_to_string(&path).expect("docs/dependencies.txt");
+    let committed = std::fs::read_to_string(&path).expect("crates/dependencies.txt");
     assert_eq!(
         actual.join("\n"),
         committed.trim_end(),

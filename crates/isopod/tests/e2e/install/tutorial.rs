@@ -1,6 +1,8 @@
 //! Runs every `sh` block of docs/tutorial.md, in order, and checks what the user has after each.
 //!
 //! There is no registry, so the tutorial's images are built from Debian's packages of the same programs, and imported.
+//! The newer release is the same binary with another digest. `scripts/hosts/scenario` runs the same blocks on the host
+//! profiles. The `make up` variant, in a `console` block, is not run.
 
 use super::MAIN_PID;
 use super::machine::Machine;

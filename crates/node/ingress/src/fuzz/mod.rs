@@ -1,4 +1,4 @@
-//! Fuzz targets for what clients and backends send to the proxy. See docs/fuzzing.md.
+//! Fuzz targets for what clients and backends send to the proxy. See fuzz/README.md.
 //!
 //! Each accepts arbitrary bytes and panics only if an invariant is violated. They are compiled only for tests or with
 //! the `fuzzing` feature, and open no sockets.

@@ -1,4 +1,4 @@
-//! Fuzz targets for images and registries. See docs/fuzzing.md.
+//! Fuzz targets for images and registries. See fuzz/README.md.
 //!
 //! Those for layers, archives and registry responses are next to the code that they run.
 

@@ -6,12 +6,11 @@ const INTRODUCTION: &str = "\
 # Labels and annotations
 
 These are isopod's own labels, annotations, condition types and names.
-It has no finalizers or taints of its own, and uses upstream's keys as upstream does.
+isopod uses upstream's keys as upstream does.
 
-Some keys have a legacy spelling under `isopod.dev`, which is the only one that early 0.1.0 builds know.
+Some keys have a legacy spelling under `isopod.dev`.
 isopod always reads both spellings, and writes both unless the table says otherwise.
 If an object has both with different values, the legacy one counts.
-Where you set such a key yourself, use the legacy spelling as long as a server runs such a build or may be rolled back to one.
 
 This page is generated from [the declarations of the keys](../crates/protocols/api/src/keys/mod.rs).
 ";

@@ -1,4 +1,4 @@
-//! Fuzz target for tokens and the public keys that verify them. See docs/fuzzing.md.
+//! Fuzz target for tokens and the public keys that verify them. See fuzz/README.md.
 
 use crate::key::{Curve, PublicKey};
 use isopod_fuzzing::{Input, Target, piece};

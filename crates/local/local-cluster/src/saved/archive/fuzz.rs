@@ -1,4 +1,4 @@
-//! Fuzz target for exported clusters. See docs/fuzzing.md.
+//! Fuzz target for exported clusters. See fuzz/README.md.
 //!
 //! Arbitrary bytes are only decoded. What is extracted is built from the input, with paths that cannot leave the
 //! temporary directory, and without whiteouts, which are device nodes.
