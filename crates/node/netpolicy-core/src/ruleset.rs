@@ -53,7 +53,7 @@ fn within<'a, T>(map: &'a BTreeMap<Key, T>, namespace: &str) -> impl Iterator<It
 }
 
 impl Ruleset {
-    /// A ruleset for pods with addresses of these families.
+    /// A ruleset for these IP families, and for any other in which a local pod gets an address, as from a CNI plugin.
     #[must_use]
     pub fn new(families: Vec<Family>) -> Self {
         Self {
@@ -118,8 +118,14 @@ impl Ruleset {
                 group.replace(before.as_ref(), after.as_ref());
             }
         }
-        if pod.as_ref().is_some_and(|pod| pod.local) {
+        if let Some(pod) = pod.as_ref().filter(|pod| pod.local) {
             self.local.insert(key.clone());
+            for family in pod.ips.iter().map(|ip| Family::of(*ip)) {
+                if !self.families.contains(&family) {
+                    self.families.push(family);
+                    self.forget();
+                }
+            }
         } else {
             self.local.remove(&key);
         }
@@ -260,9 +266,6 @@ fn rules(
     for one in isolated {
         for ip in &one.pod.ips {
             let family = Family::of(*ip);
-            if !families.contains(&family) {
-                continue;
-            }
             let to = if one.direction == Direction::Ingress { "to" } else { "from" };
             // Colons cannot be in a name.
             let name = format!("{to}-{ip}").replace(':', "_");

@@ -32,7 +32,7 @@ use tokio_util::sync::CancellationToken;
 pub struct Config {
     /// Name of the node object.
     pub node_name: String,
-    /// The cluster's pod CIDRs, which determine the IP families.
+    /// The cluster's pod CIDRs, whose IP families have rules from the start.
     pub cluster_cidrs: Vec<ipnet::IpNet>,
     /// Whether the cluster opts in by allowing the node to list policies. Upstream's roles do not, and leave them to the
     /// CNI plugin. Otherwise pods wait while the node is forbidden to.

@@ -382,3 +382,20 @@ fn host_network_and_terminated_pods_are_ignored() {
     assert_eq!(of("hostNetwork", json!(false), "Failed"), None);
     assert!(of("hostNetwork", json!(false), "Pending").is_some_and(|pod| pod.local));
 }
+
+#[test]
+fn a_pod_is_isolated_in_an_ip_family_that_the_cluster_cidrs_lack() {
+    let mut rules = Ruleset::new(vec![Family::V4]);
+    let policy = json!({"spec": {"podSelector": {}, "policyTypes": ["Ingress"]}});
+    rules.set_policy(key("x/deny"), Some(&serde_json::from_value(policy).unwrap()));
+    let mut attach = |name: &str, ips: &[&str]| {
+        let ips = ips.iter().map(|ip| ip.parse().unwrap()).collect();
+        rules.set_pod(key(name), Pod::local(&pod(name, &json!({})), ips));
+        rules.take_changes().script.to_string()
+    };
+    assert!(!attach("x/a", &["10.42.0.2"]).contains("ip6"));
+    let script = attach("x/c", &["10.42.0.3", "fd00::3"]);
+    for command in ["add table ip6 ", " to-fd00__3 ", " to-10.42.0.2 "] {
+        assert!(script.contains(command), "{command}: {script}");
+    }
+}
