@@ -39,6 +39,8 @@ const AF_INET6: u8 = 10;
 /// A tracked connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flow {
+    /// The destination of replies: the client, unless the source was NATed.
+    pub answered_to: SocketAddr,
     /// The original destination.
     pub to: SocketAddr,
     /// The reply source: the endpoint, if the connection was NATed.
@@ -155,7 +157,12 @@ fn flow(data: &[u8]) -> Option<Flow> {
     let (tuple, reply) = (find(data, CTA_TUPLE_ORIG)?, find(data, CTA_TUPLE_REPLY)?);
     let mut original = Vec::new();
     wire::nested(&mut original, CTA_TUPLE_ORIG, |out| out.extend(tuple));
-    Some(Flow { to: end(tuple, false)?, answered_by: end(reply, true)?, original })
+    Some(Flow {
+        answered_to: end(reply, false)?,
+        to: end(tuple, false)?,
+        answered_by: end(reply, true)?,
+        original,
+    })
 }
 
 /// The source or destination of a tuple.

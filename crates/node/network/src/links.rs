@@ -299,17 +299,18 @@ pub(crate) async fn routes(handle: &Handle) -> Result<Vec<KernelRoute>, Error> {
     for query in
         [RouteMessageBuilder::<Ipv4Addr>::new().build(), RouteMessageBuilder::<Ipv6Addr>::new().build()]
     {
-        let v6 = query.header.address_family == rtnetlink::packet_route::AddressFamily::Inet6;
         let mut stream = std::pin::pin!(handle.route().get(query).execute());
         while let Some(message) = stream.try_next().await.map_err(Error::netlink("list routes"))? {
-            out.extend(installed(message, v6));
+            out.extend(installed(message));
         }
     }
     Ok(out)
 }
 
-fn installed(message: RouteMessage, v6: bool) -> Option<KernelRoute> {
+/// The route, if it is a unicast route of the main table.
+pub(crate) fn installed(message: RouteMessage) -> Option<KernelRoute> {
     use rtnetlink::packet_route::route::{RouteHeader, RouteType};
+    let v6 = message.header.address_family == rtnetlink::packet_route::AddressFamily::Inet6;
     if message.header.table != RouteHeader::RT_TABLE_MAIN || message.header.kind != RouteType::Unicast {
         return None;
     }

@@ -257,12 +257,12 @@ impl Network {
         Box::pin(async move {
             // `keep_host` may be restoring the neighbour entries of the leases that end here.
             let _no_restore = self.attaching.write().await;
-            let (dead, had_udp) = {
+            let (dead, needs_sweep) = {
                 let addresses = self.addresses();
                 let gone = addresses.leases().values().filter(|lease| !live.contains(&lease.sandbox_id));
                 let dead: BTreeSet<String> = gone.map(|lease| lease.sandbox_id.clone()).collect();
                 // Those of live sandboxes too, whose flows may have begun while the rules were missing.
-                (dead, addresses.leases().values().any(udp::has_ports))
+                (dead, addresses.leases().values().any(|lease| !lease.is_probe()))
             };
             for id in &dead {
                 tracing::info!(sandbox = %id, "releasing IP addresses of a removed sandbox");
@@ -280,7 +280,7 @@ impl Network {
                 tracing::warn!(error = error.report(), "failed to remove neighbour entries of removed pods");
             }
             self.write_rules().await?;
-            if had_udp {
+            if needs_sweep && self.ruleless.is_none() {
                 self.end_stale_udp().await;
             }
             Ok(())
@@ -372,7 +372,7 @@ impl Network {
         tracing::warn!("pod network rules are missing from the kernel, restoring them");
         self.write_rules_locked(&mut tables).await?;
         drop(tables);
-        // Flows that began without the rules would bypass host ports for as long as they last.
+        // Flows that began without the rules would bypass host ports and masquerading for as long as they last.
         self.end_stale_udp().await;
         Ok(())
     }

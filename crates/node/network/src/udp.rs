@@ -1,8 +1,9 @@
-//! Deletes stale UDP conntrack entries of host ports.
+//! Deletes stale UDP conntrack entries of host ports, and of pods' flows that were not masqueraded.
 //!
 //! The kernel applies the NAT decision of a connection's first packet to all later ones, and a UDP client that keeps
 //! its source port keeps the entry alive. It would otherwise keep sending to the host port's previous pod, or to the
-//! node itself if no pod had the port at the time.
+//! node itself if no pod had the port at the time. Likewise, a pod's flow that began while the rules were missing would
+//! keep leaving the cluster with the pod's address.
 
 use crate::addresses::Lease;
 use crate::{Network, links};
@@ -16,11 +17,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 struct Ports {
     leases: BTreeMap<IpAddr, Lease>,
     ranges: Vec<IpNet>,
+    /// The cluster's pod and Service CIDRs.
+    cluster: Vec<IpNet>,
     /// All addresses of the node.
     node: BTreeSet<IpAddr>,
 }
 
 impl Ports {
+    /// Whether replies from outside the cluster and the node are expected at the address of a pod.
+    fn lacks_masquerading(&self, answered_by: IpAddr, answered_to: IpAddr) -> bool {
+        self.leases.contains_key(&answered_to)
+            && !self.cluster.iter().any(|range| range.contains(&answered_by))
+            && !self.node.contains(&answered_by)
+            && !answered_by.is_multicast()
+    }
+
     /// The pod that a host port leads to.
     fn endpoint(&self, to: SocketAddr) -> Option<SocketAddr> {
         self.leases.iter().filter(|(pod, _)| pod.is_ipv4() == to.is_ipv4()).find_map(|(pod, lease)| {
@@ -91,15 +102,20 @@ impl Network {
             Ok(node) => node,
             Err(error) => return self.warn_conntrack_failure(&error.report()),
         };
-        let ports = Ports { leases: self.addresses().leases().clone(), ranges: self.pod_cidrs(), node };
+        let cluster = [&self.config.cluster_cidrs[..], &self.service_cidrs()[..]].concat();
+        let ports =
+            Ports { leases: self.addresses().leases().clone(), ranges: self.pod_cidrs(), cluster, node };
         let ipv6 = self.config.cluster_cidrs.iter().any(|net| net.addr().is_ipv6());
         let mut netlink = self.netfilter.lock().await;
         let ended = netlink.with(move |channel| {
-            conntrack::delete_udp(channel, ipv6, |flow| ports.is_stale(flow.to, flow.answered_by))
+            conntrack::delete_udp(channel, ipv6, |flow| {
+                ports.is_stale(flow.to, flow.answered_by)
+                    || ports.lacks_masquerading(flow.answered_by.ip(), flow.answered_to.ip())
+            })
         });
         match ended.await {
             Ok(0) => {}
-            Ok(count) => tracing::debug!(count, "deleted stale UDP conntrack entries of host ports"),
+            Ok(count) => tracing::debug!(count, "deleted stale UDP conntrack entries"),
             Err(error) => self.warn_conntrack_failure(&error.to_string()),
         }
     }
@@ -120,7 +136,7 @@ mod tests {
     use crate::addresses::LeasedPort;
 
     #[test]
-    fn only_udp_flows_to_an_outdated_destination_are_stale() {
+    fn only_udp_flows_with_outdated_nat_are_stale() {
         let port = |protocol: &str, host_port, host_ip: Option<&str>| LeasedPort {
             protocol: protocol.into(),
             container_port: 80,
@@ -142,6 +158,7 @@ mod tests {
         let ports = Ports {
             leases: [("10.42.0.5".parse().unwrap(), lease)].into(),
             ranges: vec!["10.42.0.0/24".parse().unwrap()],
+            cluster: vec!["10.42.0.0/15".parse().unwrap()],
             node: ["192.0.2.1", "192.0.2.2", "10.42.0.1"].map(|ip| ip.parse().unwrap()).into(),
         };
         for (to, answered_by, stale) in [
@@ -162,6 +179,17 @@ mod tests {
         ] {
             let got = ports.is_stale(to.parse().unwrap(), answered_by.parse().unwrap());
             assert_eq!(got, stale, "{to} answered by {answered_by}");
+        }
+        for (answered_by, answered_to, lacks) in [
+            ("192.0.2.9", "10.42.0.5", true),
+            ("192.0.2.9", "192.0.2.1", false),
+            ("10.42.1.4", "10.42.0.5", false),
+            ("10.43.0.10", "10.42.0.5", false),
+            ("192.0.2.1", "10.42.0.5", false),
+            ("224.0.0.251", "10.42.0.5", false),
+        ] {
+            let got = ports.lacks_masquerading(answered_by.parse().unwrap(), answered_to.parse().unwrap());
+            assert_eq!(got, lacks, "from {answered_by} to {answered_to}");
         }
     }
 

@@ -39,6 +39,9 @@ const RESYNC: Duration = Duration::from_secs(60);
 /// Changes within this time are handled together.
 const SETTLE: Duration = Duration::from_millis(50);
 
+/// The same for another program's route to a node's pods. It limits a contest with a program that keeps its route too.
+const FOREIGN_ROUTE_SETTLE: Duration = Duration::from_secs(1);
+
 /// The same for the results of probes. It is short, since a strict reverse path filter drops packets until both nodes have
 /// switched.
 const PROBE_SETTLE: Duration = Duration::from_millis(2);
@@ -95,8 +98,11 @@ pub fn run(
                     }
                 }
                 Some((change, _)) = changes.next() => {
-                    if !is_relevant_change(&change.payload) { continue; }
-                    due = due.min(Instant::now() + SETTLE);
+                    if is_relevant_change(&change.payload) {
+                        due = due.min(Instant::now() + SETTLE);
+                    } else if is_foreign_route_to_pods(change.payload, &nodes) {
+                        due = due.min(Instant::now() + FOREIGN_ROUTE_SETTLE);
+                    }
                 }
                 event = watch.next() => {
                     // The watcher logs its own errors and retries.
@@ -170,6 +176,17 @@ fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
         }
         _ => false,
     }
+}
+
+/// The kernel reports a route that replaces isopod's only as a new one.
+fn is_foreign_route_to_pods(
+    change: NetlinkPayload<RouteNetlinkMessage>,
+    nodes: &BTreeMap<String, Peer>,
+) -> bool {
+    let NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewRoute(route)) = change else { return false };
+    route.header.protocol != links::ours()
+        && links::installed(route)
+            .is_some_and(|route| nodes.values().any(|node| node.ranges.contains(&route.to)))
 }
 
 #[cfg(test)]

@@ -89,7 +89,7 @@ fn direct_routes_of_an_older_release_are_replaced_where_they_do_not_work() {
 }
 
 #[test]
-fn a_node_of_an_older_release_gets_a_direct_route_which_returns_when_deleted() {
+fn a_node_of_an_older_release_gets_a_direct_route_which_returns_when_deleted_or_replaced() {
     let api = FakeApi::default();
     let (_switch, mut nodes) = link(&api);
     nodes[1].start(&api);
@@ -100,9 +100,11 @@ fn a_node_of_an_older_release_gets_a_direct_route_which_returns_when_deleted() {
     one.serve();
     let reaches = || one.pod.ask_tcp("10.42.2.2:80").server() == Some("pod-2");
     eventually("a direct route", LIMIT, || one.route(two).contains(DIRECT) && reaches()).unwrap();
-    one.machine.run("ip route delete 10.42.2.0/24");
-    // Well before the periodic resync.
-    eventually("the route returns", LIMIT / 2, || one.route(two).contains(DIRECT)).unwrap();
+    for damage in ["ip route delete 10.42.2.0/24", "ip route replace 10.42.2.0/24 via 192.0.2.77"] {
+        one.machine.run(damage);
+        // Well before the periodic resync.
+        eventually(damage, LIMIT / 2, || one.route(two).contains(DIRECT) && reaches()).unwrap();
+    }
 }
 
 #[test]

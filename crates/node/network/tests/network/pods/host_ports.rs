@@ -223,3 +223,30 @@ fn a_udp_flow_that_began_while_the_rules_were_missing_reaches_its_pod_after_a_st
         assert_eq!(query_with_socket(&client, "192.0.2.1:8125"), "a");
     });
 }
+
+#[test]
+fn a_pods_udp_flow_that_began_while_the_rules_were_missing_is_masqueraded_after_a_start() {
+    on_a_node(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        let (outside, a) = (Netns::new(), Netns::new());
+        Netns::current().join("up0", "192.0.2.1/24", &outside, "eth0", "192.0.2.9/24");
+        outside.run("ip route add 10.42.0.0/24 via 192.0.2.1");
+        started(dir.path()).await.attach(request(&a, "a")).await.unwrap();
+        run("nft flush ruleset");
+        run("nft add table ip firewall");
+        run("nft add chain ip firewall nat { type nat hook postrouting priority 100 ; }");
+        run("nft add rule ip firewall nat ip saddr 198.51.100.0/24 masquerade");
+        let server = outside.within(|| UdpSocket::bind("192.0.2.9:123").unwrap());
+        server.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
+        let client = a.within(|| UdpSocket::bind("0.0.0.0:0").unwrap());
+        let source = || {
+            client.send_to(b"?", "192.0.2.9:123").unwrap();
+            server.recv_from(&mut [0; 8]).unwrap().1.ip().to_string()
+        };
+        assert_eq!(source(), "10.42.0.2");
+
+        let network = started(dir.path()).await;
+        network.reconcile(&BTreeSet::from(["a".to_owned()])).await.unwrap();
+        assert_eq!(source(), "192.0.2.1");
+    });
+}
