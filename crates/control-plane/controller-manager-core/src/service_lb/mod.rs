@@ -155,6 +155,14 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
     plan
 }
 
+/// Releases a deleted Service that still has this controller's addresses, for when the controller is disabled. A cloud
+/// controller manager that has replaced them removes the finalizer itself.
+pub fn release_abandoned(service: &Service, now: Timestamp) -> Plan {
+    let is_ours = ownership::recorded(service).is_some()
+        && ownership::desired_ownership(service, &|_| false) != Ownership::Yielded;
+    if service.deleting() && is_held(service) && is_ours { release(service, now) } else { Plan::nothing() }
+}
+
 /// Keeps only the requested addresses in their IP families. Returns why not, if one is not among them.
 fn select_requested(
     service: &Service,

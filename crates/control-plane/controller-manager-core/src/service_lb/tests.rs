@@ -195,6 +195,22 @@ fn load_balancer_is_removed_on_type_change_or_service_deletion() {
     }
 }
 
+#[test]
+fn a_disabled_controller_releases_only_deleted_services_with_its_own_addresses() {
+    let is_released = |change: &Value| {
+        describe(&release_abandoned(&service(change.clone()), Timestamp::UNIX_EPOCH))
+            .contains("\"finalizers\":[\"x\"]")
+    };
+    let mut change = with_addresses(&["10.0.0.1"]);
+    assert!(!is_released(&change));
+    change["metadata"]["deletionTimestamp"] = json!("2026-01-02T00:00:00Z");
+    assert!(is_released(&change));
+    change["status"]["loadBalancer"] = json!({"ingress": [{"ip": "198.51.100.1"}]});
+    assert!(!is_released(&change));
+    change["status"] = json!({});
+    assert!(!is_released(&change));
+}
+
 /// Applies the controller's write, if it has one.
 fn sync(service: &mut Service, view: &View) -> bool {
     let plan = reconcile(service, view);

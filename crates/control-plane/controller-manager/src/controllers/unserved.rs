@@ -1,4 +1,5 @@
 //! Records a Warning event on objects that ask a built-in feature for something in vain. Only `isopod server` does.
+//! It also removes the finalizer that the load balancer controller has left since it was disabled.
 //!
 //! All informers run anyway, except those of Ingresses and IngressClasses while the ingress controller is off.
 
@@ -7,9 +8,11 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use isopod_api::kind::ApiObject;
+use isopod_api::view::core::Service;
 use isopod_api::view::networking::{Ingress, IngressClass};
 use isopod_client::{Informer, ObjectKey};
 use isopod_controller_manager_core::plan::Plan;
+use isopod_controller_manager_core::service_lb::release_abandoned;
 use isopod_controller_manager_core::unserved::{
     Finding, Pending, of_claim, of_ingress, of_node, of_pod, of_policy, of_service, of_volume,
 };
@@ -34,6 +37,19 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         report(context, new("unserved_nodes"), &informers.get(), move |it| of_node(it, features.has_ingress)),
         report(context, new("unserved_pods"), &informers.get(), of_pod),
     ];
+    if !has_load_balancer {
+        let (services, mut control) = (informers.get::<Service>(), new("abandoned_load_balancers"));
+        control.workers(1);
+        control.on(&services, |queue, change| {
+            if change.object().deleting() {
+                queue.add(change.key());
+            }
+        });
+        let (store, clock) = (services.store(), context.clock.clone());
+        loops.push(control.run(move |key, _| {
+            store.get(key).map_or_else(Plan::nothing, |service| release_abandoned(&service, clock.now()))
+        }));
+    }
     if features.ignores_network_policies {
         loops.push(report(context, new("unserved_policies"), &informers.get(), of_policy));
     }

@@ -2,6 +2,7 @@
 #![allow(clippy::disallowed_types, reason = "tests act as outside clients")]
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+mod autoscaling;
 mod local_volumes;
 mod metrics;
 mod nodes;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
+use isopod_api::view::apps::{Deployment, StatefulSet};
 use isopod_api::view::autoscaling::{HorizontalPodAutoscaler, MetricSpec};
 use isopod_api::view::core::{Node, Service};
 use isopod_api::view::discovery::EndpointSlice;
@@ -44,6 +45,23 @@ pub(super) struct Traffic {
 
 fn key_of(autoscaler: &HorizontalPodAutoscaler) -> ObjectKey {
     ObjectKey::new(autoscaler.namespace(), autoscaler.name())
+}
+
+/// Without its Service or its target, an HPA has no marker, so connections are refused until its next pass.
+fn on_creation<K: ApiObject>(
+    control: &mut ControlLoop,
+    informer: &Informer<K>,
+    autoscalers: Store<HorizontalPodAutoscaler>,
+) {
+    control.on(informer, move |queue, change| {
+        let Change::Added(new) = change else { return };
+        for autoscaler in autoscalers.list_namespace(new.namespace()) {
+            let is_target = autoscaler.spec().scale_target_ref().name() == new.name();
+            if BuiltInMetric::all(&autoscaler).any(|metric| is_target || metric.service == new.name()) {
+                queue.add(key_of(&autoscaler));
+            }
+        }
+    });
 }
 
 impl Traffic {
@@ -100,7 +118,9 @@ impl Traffic {
             keys.filter(|key| is_deletion || !shared.lock().awake.contains(key))
                 .for_each(|key| queue.add(key));
         });
-        control.needs(&services);
+        on_creation(control, &services, autoscalers.store());
+        on_creation(control, &context.informers.get::<Deployment>(), autoscalers.store());
+        on_creation(control, &context.informers.get::<StatefulSet>(), autoscalers.store());
         Self { state, services: services.store(), slices: slices.store() }
     }
 
