@@ -44,7 +44,7 @@ use isopod_api::Value;
 use isopod_api::codec::{DecodeError, FieldValidation, normalize};
 use isopod_api::release::{Gate, changes};
 use serde::de::DeserializeOwned;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// Upstream plugins that are built in. Profiles may name them, to no effect.
@@ -66,6 +66,10 @@ pub struct Switch {
 }
 
 impl Switch {
+    fn has_effect(&self) -> bool {
+        self.filters.is_some() || self.post_filters.is_some() || self.scores.is_some()
+    }
+
     fn enables(&self) -> bool {
         self.filters == Some(true)
             || self.post_filters == Some(true)
@@ -178,6 +182,16 @@ pub fn profile(options: &ProfileOptions) -> Result<Profile, ProfileError> {
             return Err(ProfileError::UnknownPlugin(name.clone()));
         }
         warnings.push(format!("plugin {name:?} does not exist"));
+    }
+    let has_effect =
+        |name: &str| options.switches.iter().any(|switch| switch.plugin == name && switch.has_effect());
+    for name in options.switches.iter().map(|switch| &switch.plugin).collect::<BTreeSet<_>>() {
+        if (name == "*" || known(name)) && !has_effect(name) {
+            warnings.push(format!(
+                "the entry for plugin {name:?} has no effect: only multiPoint, filter, postFilter and score enable or \
+                 disable plugins"
+            ));
+        }
     }
     // A file may name the plugin whatever its gate says.
     if !Gate::NodeDeclaredFeatures.is_on() {

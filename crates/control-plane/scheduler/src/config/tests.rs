@@ -78,6 +78,18 @@ fn an_unknown_plugin_is_only_reported_unless_it_would_filter_or_score() {
 }
 
 #[test]
+fn a_plugin_that_is_named_only_at_extension_points_without_effect_is_reported() {
+    let warnings = built("{plugins: {bind: {disabled: [{name: DefaultBinder}]}}}").warnings;
+    assert!(
+        matches!(&warnings[..], [one] if one.contains("\"DefaultBinder\" has no effect")),
+        "{warnings:?}"
+    );
+    let both =
+        "{plugins: {preFilter: {disabled: [{name: NodePorts}]}, filter: {disabled: [{name: NodePorts}]}}}";
+    assert_eq!(built(both).warnings, [""; 0]);
+}
+
+#[test]
 fn extenders_and_back_off_are_read_and_checked() {
     let head = "apiVersion: kubescheduler.config.k8s.io/v1\nkind: KubeSchedulerConfiguration\n";
     let read = |rest: &str| Config::from_yaml(&format!("{head}{rest}"));

@@ -6,7 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use http::header::CONTENT_TYPE;
 use isopod_api::{Value, json};
-use isopod_http_connection::client::{Client, Request, Settings};
+use isopod_http_connection::client::{Client, Proxies, Request, Settings};
 use isopod_pki::CaBundle;
 use isopod_pki::reload::{Files, Reloading};
 use serde::Deserialize;
@@ -156,6 +156,7 @@ impl Connection {
         Ok(Client::new(Settings {
             tls: Some(isopod_client::tls_config(&to).map_err(ClientError::Tls)?.into()),
             server_name: Some(tls.server_name).filter(|name| !name.is_empty()),
+            proxies: Proxies::of_process().clone(),
             user_agent: "kube-scheduler",
             ..Settings::default()
         }))
@@ -251,5 +252,30 @@ mod tests {
         assert_eq!(connection.post("filter", &json!({})).await.unwrap(), json!(7));
         let refused = connection.post("bind", &json!({})).await.unwrap_err().to_string();
         assert!(refused.ends_with("code 307"), "{refused}");
+    }
+
+    #[test]
+    fn an_extender_is_called_through_the_proxy_of_the_process() {
+        isopod_testkit::own_process!();
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let proxy = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = proxy.local_addr().unwrap();
+            Proxies::read(|name| (name == "HTTP_PROXY").then(|| format!("http://{address}"))).install();
+            tokio::spawn(async move {
+                let (mut stream, mut request) = (proxy.accept().await.unwrap().0, Vec::new());
+                while !request.ends_with(b"{}") {
+                    request.push(stream.read_u8().await.unwrap());
+                }
+                let is_proxied = request.starts_with(b"POST http://extender.invalid/filter ");
+                stream.write_all(format!("HTTP/1.1 200 OK\r\n\r\n{is_proxied}").as_bytes()).await.unwrap();
+            });
+            let config =
+                ExtenderConfig { url_prefix: "http://extender.invalid".into(), ..ExtenderConfig::default() };
+            assert_eq!(
+                Connection::new(&config).unwrap().post("filter", &json!({})).await.unwrap(),
+                json!(true)
+            );
+        });
     }
 }
