@@ -6,11 +6,13 @@ use isopod_api::view::gateway::{Gateway, GatewaySpec, Route, RouteSpec};
 use isopod_api::view::meta::ObjectMeta;
 use isopod_api::view::networking::{Ingress, IngressSpec};
 
-/// The kinds whose status the controller writes.
+/// The kinds for which the controller writes a status or events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Kind {
     /// `networking.k8s.io` Ingress.
     Ingress,
+    /// `networking.k8s.io` IngressClass.
+    IngressClass,
     /// GatewayClass.
     GatewayClass,
     /// Gateway.
@@ -36,6 +38,7 @@ impl Kind {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ingress => "Ingress",
+            Self::IngressClass => "IngressClass",
             Self::GatewayClass => "GatewayClass",
             Self::Gateway => "Gateway",
             Self::HttpRoute => "HTTPRoute",

@@ -70,8 +70,10 @@ pub fn obstacles(
     ] {
         routes.iter().for_each(|route| add(kind, route, of_route(route)));
     }
-    for set in &world.listener_sets {
-        add(Kind::ListenerSet, set, Vec::from_iter(invalid_sharing(set)));
+    for (kind, items) in
+        [(Kind::ListenerSet, &world.listener_sets), (Kind::IngressClass, &world.ingress_classes)]
+    {
+        items.iter().for_each(|item| add(kind, item, Vec::from_iter(invalid_sharing(item))));
     }
     all
 }

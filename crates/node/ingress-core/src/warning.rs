@@ -45,7 +45,10 @@ impl Warning {
     /// The object that gets the event, which is of this kind.
     #[must_use]
     pub fn object(&self, kind: Kind) -> ObjectReference {
-        let group = if kind == Kind::Ingress { "networking.k8s.io" } else { "gateway.networking.k8s.io" };
+        let group = match kind {
+            Kind::Ingress | Kind::IngressClass => "networking.k8s.io",
+            _ => "gateway.networking.k8s.io",
+        };
         ObjectReference::default()
             .with(ObjectReference::API_VERSION, format!("{group}/v1"))
             .with(ObjectReference::KIND, kind.name())

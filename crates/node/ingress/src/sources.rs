@@ -127,7 +127,7 @@ impl Sources {
     /// A kind of the Gateway API, if it is watched.
     pub(crate) fn kind(&self, kind: Kind) -> Option<&WatchedKind> {
         let plural = match kind {
-            Kind::Ingress => return None,
+            Kind::Ingress | Kind::IngressClass => return None,
             Kind::GatewayClass => "gatewayclasses",
             Kind::Gateway => "gateways",
             Kind::ListenerSet => "listenersets",

@@ -72,8 +72,8 @@ fn acme_annotation_is_reported_while_acme_is_off_and_the_secret_is_missing() {
 }
 
 #[test]
-fn a_bad_list_of_namespaces_is_reported_on_routes_and_listener_sets() {
-    for kind in ["HTTPRoute", "ListenerSet"] {
+fn a_bad_list_of_namespaces_is_reported_on_routes_listener_sets_and_classes() {
+    for kind in ["HTTPRoute", "ListenerSet", "IngressClass"] {
         let mut objects = Objects::default();
         objects.add(kind, "web", json!({}));
         objects.0[0].1.annotations_mut().insert("isopod.io/share-hosts-with", "team-*");
