@@ -1,7 +1,7 @@
 //! The runtime state of a priority level: its queues and waiting requests, under one lock.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use isopod_api::identity::UserInfo;
@@ -10,6 +10,7 @@ use isopod_apiserver_core::flowcontrol::queues::{Arrival, QueueState, Queues, Ti
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::in_flight::InFlight;
 use super::{Rejection, Schema};
 use crate::request_info::RequestInfo;
 
@@ -38,18 +39,13 @@ pub(super) struct Pool {
     total: u32,
     /// The sum over all levels of the seats in use or reserved, whichever is larger.
     committed: AtomicI64,
-    reading: AtomicUsize,
-    writing: AtomicUsize,
+    reading: InFlight,
+    writing: InFlight,
 }
 
 impl Pool {
     pub(super) fn new(total: u32) -> Pool {
-        Pool {
-            total,
-            committed: AtomicI64::new(0),
-            reading: AtomicUsize::new(0),
-            writing: AtomicUsize::new(0),
-        }
+        Pool { total, committed: AtomicI64::new(0), reading: InFlight::new(), writing: InFlight::new() }
     }
 
     pub(super) fn total(&self) -> u32 {
@@ -61,11 +57,11 @@ impl Pool {
         u32::try_from(i64::from(self.total) - self.committed.load(Ordering::Relaxed)).unwrap_or(0)
     }
 
-    pub(super) fn in_flight(&self) -> (usize, usize) {
-        (self.reading.load(Ordering::Relaxed), self.writing.load(Ordering::Relaxed))
+    pub(super) fn peaks(&self, now: Instant) -> (u32, u32) {
+        (self.reading.peak(now), self.writing.peak(now))
     }
 
-    fn counter(&self, read_only: bool) -> &AtomicUsize {
+    fn counter(&self, read_only: bool) -> &InFlight {
         if read_only { &self.reading } else { &self.writing }
     }
 }
@@ -291,7 +287,7 @@ pub(crate) struct Seat {
 
 impl Seat {
     fn new(schema: &Arc<Schema>, ticket: Option<Ticket>, kind: Kind, width: u32) -> Seat {
-        schema.level.pool.counter(kind.read_only).fetch_add(1, Ordering::Relaxed);
+        schema.level.pool.counter(kind.read_only).begin();
         schema.metrics.started(width);
         Seat { schema: Arc::clone(schema), ticket, kind, width, started: Instant::now() }
     }
@@ -306,8 +302,8 @@ impl std::fmt::Debug for Seat {
 impl Drop for Seat {
     fn drop(&mut self) {
         let level = &self.schema.level;
-        level.pool.counter(self.kind.read_only).fetch_sub(1, Ordering::Relaxed);
         let took = self.started.elapsed();
+        level.pool.counter(self.kind.read_only).end(self.started + took);
         self.schema.metrics.ended(self.width, took, self.kind.watch);
         if let Some(ticket) = self.ticket {
             level.leave(ticket, took.as_secs_f64());

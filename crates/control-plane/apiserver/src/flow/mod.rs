@@ -12,6 +12,7 @@
 pub(crate) mod brake;
 pub(crate) mod configure;
 mod debug;
+mod in_flight;
 mod level;
 mod long_running;
 mod metrics;
@@ -209,9 +210,9 @@ impl Flow {
         metrics::write_levels(out, &levels.collect());
     }
 
-    /// Read-only and mutating requests running now.
-    pub(crate) fn in_flight(&self) -> (usize, usize) {
-        self.pool.in_flight()
+    /// The recent peaks of running read-only and mutating requests.
+    pub(crate) fn peaks(&self) -> (u32, u32) {
+        self.pool.peaks(std::time::Instant::now())
     }
 }
 
@@ -292,6 +293,11 @@ mod tests {
         PriorityLevel::of(json!({"metadata": {"name": name}, "spec": spec}).view())
     }
 
+    /// Read-only and mutating requests, without past peaks.
+    fn running(flow: &Flow) -> (u32, u32) {
+        flow.pool.peaks(std::time::Instant::now() + Duration::from_secs(2))
+    }
+
     /// Ten seats, of which `global-default` has five.
     fn small(borrow: Option<u32>) -> Flow {
         let flow = Flow::new(10, 1);
@@ -316,7 +322,7 @@ mod tests {
         for _ in 0..5 {
             seats.push(enter(&flow, "u", 1).await.unwrap());
         }
-        assert_eq!(flow.in_flight(), (5, 0));
+        assert_eq!(running(&flow), (5, 0));
         let refused = enter(&flow, "u", 1).await.unwrap_err();
         assert_eq!((refused.code, refused.retry_after_seconds), (429, 1));
         // Administrators are not limited.
@@ -332,7 +338,7 @@ mod tests {
         };
         let (got, ()) = tokio::join!(waiting, free);
         seats.push(got.unwrap());
-        assert_eq!(flow.in_flight().0, 5);
+        assert_eq!(running(&flow).0, 5);
         // Two queues of three: a seventh of the same flow is refused at once.
         let mut waiting: Vec<_> = (0..6).map(|_| Box::pin(enter(&flow, "u", 1))).collect();
         for one in &mut waiting {
@@ -344,7 +350,7 @@ mod tests {
         // Cancelled requests leave the queue, and no seat leaks.
         drop(waiting);
         drop(seats);
-        assert_eq!(flow.in_flight(), (0, 0));
+        assert_eq!(running(&flow), (0, 0));
         let mut all = Vec::new();
         for _ in 0..5 {
             all.push(enter(&flow, "u", 1).await.unwrap());
@@ -380,9 +386,9 @@ mod tests {
         drop(wide);
         drop(gone);
         let seat = next.await.unwrap();
-        assert_eq!(flow.in_flight().0, 1);
+        assert_eq!(running(&flow).0, 1);
         drop(seat);
-        assert_eq!(flow.in_flight().0, 0);
+        assert_eq!(running(&flow).0, 0);
     }
 
     #[tokio::test(start_paused = true)]
@@ -421,7 +427,7 @@ mod tests {
             flow.classify(&ctx(&UserInfo::authenticated("u", &[]), "GET", "/api/v1/pods")).unwrap().0;
         assert_eq!(caught.rule.name, "catch-all");
         drop(seat);
-        assert_eq!(flow.in_flight(), (0, 0));
+        assert_eq!(running(&flow), (0, 0));
         let mut headers = HeaderMap::new();
         caught.mark(&mut headers);
         assert_eq!(headers.len(), 2);

@@ -49,10 +49,14 @@ fn write_requests(out: &mut Exposition, server: &ApiServer) {
         rows.extend(resource.requests.snapshot(&facts.group, &facts.version, &facts.plural));
     }
     requests::write(out, &rows);
-    let (reads, writes) = server.flow.in_flight();
-    out.family("apiserver_current_inflight_requests", Type::Gauge, "[STABLE] Requests being served.");
-    out.sample(&[("request_kind", "mutating")], writes as f64);
-    out.sample(&[("request_kind", "readOnly")], reads as f64);
+    let (reads, writes) = server.flow.peaks();
+    out.family(
+        "apiserver_current_inflight_requests",
+        Type::Gauge,
+        "[STABLE] The last second's peak of requests being served.",
+    );
+    out.sample(&[("request_kind", "mutating")], f64::from(writes));
+    out.sample(&[("request_kind", "readOnly")], f64::from(reads));
 }
 
 /// Objects are counted in the watch caches, so a resource has no count until it is first read.
