@@ -221,7 +221,7 @@ pub(crate) async fn run(kept: Arc<KeptLogs>) {
     }
 }
 
-/// The containers that have logs in a pod's log directory, by name. Symlinks are skipped.
+/// The containers that have logs in a pod's log directory, by the time of their first line. Symlinks are skipped.
 pub(crate) fn containers(directory: &Path) -> Vec<ContainerFiles> {
     let mut found = Vec::new();
     for container in children(directory).into_iter().filter(|path| !path.is_symlink()) {
@@ -234,8 +234,18 @@ pub(crate) fn containers(directory: &Path) -> Vec<ContainerFiles> {
             found.push(ContainerFiles { name: name.to_owned(), files });
         }
     }
-    found.sort_by(|a, b| a.name.cmp(&b.name));
+    found.sort_by_cached_key(|one| (one.files.last().and_then(|file| first_time(file)), one.name.clone()));
     found
+}
+
+fn first_time(log: &Path) -> Option<Timestamp> {
+    let mut start = Vec::new();
+    isopod_dir_tree::open_regular(log, File::options().read(true))
+        .ok()?
+        .take(64)
+        .read_to_end(&mut start)
+        .ok()?;
+    String::from_utf8_lossy(&start).split(' ').next()?.parse().ok()
 }
 
 fn store(source: &Path, target: &Path, record: Record, deleted_at: Timestamp) -> io::Result<()> {
@@ -402,5 +412,17 @@ mod tests {
         fs::remove_dir_all(kept.config.pod_dir("1")).unwrap();
         kept.keep("1", Some(&pod));
         assert_eq!(kept.get("shop", "1").unwrap().0.record.namespace_uid.as_deref(), Some("7"));
+    }
+
+    #[test]
+    fn containers_are_listed_in_the_order_in_which_they_began_to_log() {
+        let root = tempfile::tempdir().unwrap();
+        for (name, second) in [("app", "02.5"), ("migrate", "01.000000001"), ("proxy", "10")] {
+            fs::create_dir(root.path().join(name)).unwrap();
+            let line = format!("2026-01-01T00:00:{second}Z stdout F text\n");
+            fs::write(root.path().join(name).join("0.log"), line).unwrap();
+        }
+        let names = Vec::from_iter(containers(root.path()).into_iter().map(|container| container.name));
+        assert_eq!(names, ["migrate", "app", "proxy"]);
     }
 }
