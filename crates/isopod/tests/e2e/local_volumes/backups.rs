@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 use isopod_testkit::bucket::{self, Bucket};
 use isopod_testkit::{Browser, run, run_ok, until};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
@@ -69,7 +70,19 @@ fn a_node_that_is_down_makes_the_backup_partial_and_the_last_whole_one_stays() -
     it.kubectl(&format!("cordon {AGENT}"))?;
     it.must(&format!("backup restore {whole} -n shop --as copy {REPOSITORY}"))?;
     it.verify("copy/near-0", &near)?;
-    it.verify("copy/far-0", &far)
+    it.verify("copy/far-0", &far)?;
+
+    // A deleted backup is no volume's last one.
+    let times = || -> Result<BTreeSet<String>> {
+        let times = it.kubectl(r"get pv -o jsonpath={..annotations.isopod\.io/last-backup}")?;
+        Ok(times.split_whitespace().map(str::to_owned).collect())
+    };
+    let oldest = times()?.pop_first();
+    for (backup, rest) in [(&left[1], oldest), (&left[0], None)] {
+        it.must(&format!("backup delete {} {REPOSITORY}", backup["name"].as_str().context("no name")?))?;
+        assert_eq!(times()?, BTreeSet::from_iter(rest));
+    }
+    Ok(())
 }
 
 #[test]

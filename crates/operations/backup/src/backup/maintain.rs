@@ -178,6 +178,9 @@ fn remove(
     record::if_running(data_dir, &|record| {
         record.runs.retain(|run| removed.iter().all(|backup| backup.name != run.name))
     });
+    if let Err(error) = record::unmark_volumes(data_dir, repository, removed) {
+        eprintln!("warning: failed to update the last backup of the volumes: {}", format_error(&error));
+    }
     record::require_none_missed(data_dir, location).context("no space was freed")?;
     let freed = repository.prune();
     let damaged = match &freed {

@@ -7,18 +7,19 @@ use anyhow::{Context, Result, bail};
 use isopod_api::keys::{BACKUP_ERROR, LAST_BACKUP};
 use isopod_api::kind::ApiObject;
 use isopod_api::view::core::{ConfigMap, PersistentVolume};
-use isopod_backup_repository::Backup;
+use isopod_backup_repository::{Backup, Repository};
 use isopod_cli::output::format_error;
 use isopod_cli::wait::in_time;
 use isopod_client::api_error::has_code;
 use isopod_client::{Api, Client};
 use isopod_installation::admin::admin_client;
 use isopod_installation::process::Process;
-use isopod_local_volume::backups::{CONFIG_MAP, NAMESPACE, Record, RepositoryHealth, Run};
-use kube::api::{Patch, PatchParams, PostParams};
+use isopod_local_volume::backups::{CONFIG_MAP, NAMESPACE, Record, RepositoryHealth, Run, last_of};
+use jiff::Timestamp;
+use kube::api::{ListParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 
-use super::contents::Entry;
+use super::contents::{Entry, Manifest};
 use super::location::Location;
 use crate::wait;
 
@@ -61,16 +62,46 @@ pub(super) async fn mark_volumes(api: &Client, run: &Run, entries: &[Entry]) -> 
             None => json!({LAST_BACKUP: format!("{:.0}", run.time), BACKUP_ERROR: null}),
             Some(why) => json!({BACKUP_ERROR: why}),
         };
-        let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
-        match Api::<PersistentVolume>::all(api.clone())
-            .patch(&entry.name, &PatchParams::default(), &patch)
-            .await
-        {
-            Err(error) if !has_code(&error, 404) => return Err(error.into()),
-            _ => {}
-        }
+        annotate(api, &entry.name, annotations).await?;
     }
     Ok(())
+}
+
+async fn annotate(api: &Client, volume: &str, annotations: serde_json::Value) -> Result<()> {
+    let patch = Patch::Merge(json!({"metadata": {"annotations": annotations}}));
+    match Api::<PersistentVolume>::all(api.clone()).patch(volume, &PatchParams::default(), &patch).await {
+        Err(error) if !has_code(&error, 404) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+/// Moves the last backup of volumes from a `removed` one to the newest other that has them, if a server runs here.
+pub(super) fn unmark_volumes(data_dir: &Path, repository: &Repository, removed: &[&Backup]) -> Result<()> {
+    if removed.is_empty() || Process::running_server(data_dir).is_err() {
+        return Ok(());
+    }
+    let api = wait(admin_client(data_dir))?;
+    let volumes = Api::<PersistentVolume>::all(api.clone());
+    let mut volumes = wait(in_time(async { Ok(volumes.list(&ListParams::default()).await?) }))?.items;
+    let is_removed =
+        |time: Timestamp| removed.iter().any(|backup| backup.time.as_second() == time.as_second());
+    volumes.retain(|volume| last_of(volume).is_some_and(is_removed));
+    let mut kept = repository.listed_backups();
+    kept.retain(|backup| removed.iter().all(|gone| gone.name != backup.name));
+    kept.sort_by_key(|backup| backup.time);
+    let mark = |volume: &PersistentVolume, time: Option<Timestamp>| {
+        let annotations = json!({LAST_BACKUP: time.map(|time| format!("{time:.0}"))});
+        wait(in_time(annotate(&api, volume.name(), annotations)))
+    };
+    while let Some(backup) = kept.pop().filter(|_| !volumes.is_empty()) {
+        let mut entries = Manifest::read(repository, &backup).unwrap_or_default().volumes;
+        entries.retain(|entry| entry.error.is_none() && !entry.is_unused);
+        for volume in volumes.extract_if(.., |volume| entries.iter().any(|entry| entry.name == volume.name()))
+        {
+            mark(&volume, Some(backup.time))?;
+        }
+    }
+    volumes.iter().try_for_each(|volume| mark(volume, None))
 }
 
 /// Notes that the newest backups in a repository are gone, if no later one has replaced them. Returns a message then.
