@@ -74,3 +74,15 @@ fn the_rpm_behaves_as_the_deb() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn a_purge_says_that_it_keeps_a_data_directory_behind_a_symlink() -> Result<()> {
+    let purge = r#"mkdir -p root/bin root/var/lib root/disk/pki
+cp /bin/busybox root/bin/sh && ln -s sh root/bin/readlink && cp "$SOURCE/packaging/postrm" root
+ln -s /disk root/var/lib/isopod
+PATH=/bin:/usr/sbin chroot root /bin/sh /postrm purge 2>&1
+ls root/disk"#;
+    let log = shell(tempfile::tempdir()?.path(), purge)?;
+    assert_eq!(log, "/var/lib/isopod is a symlink: delete the keys and volumes in /disk yourself\npki\n");
+    Ok(())
+}

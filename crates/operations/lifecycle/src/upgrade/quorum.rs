@@ -2,8 +2,9 @@
 
 use crate::upgrade::health::{Limits, LocalNode};
 use anyhow::{Result, ensure};
-use isopod_cli::wait::poll;
+use isopod_cli::wait::{in_time, poll};
 use isopod_membership::members::{self, MemberState};
+use std::time::Duration;
 
 /// The etcd members; none unless the node is a server of an HA cluster.
 pub(super) async fn members(node: &LocalNode) -> Result<Vec<MemberState>> {
@@ -31,7 +32,19 @@ fn check_spare(members: &[MemberState], server: &str) -> Result<()> {
 
 /// Waits until `server` can restart without loss of quorum.
 pub(super) async fn wait_until_spare(node: &LocalNode, server: &str, limits: Limits) -> Result<()> {
-    poll(limits.timeout, || async { check_spare(&members(node).await?, server) }).await
+    let check = || async { check_spare(&members(node).await?, server) };
+    wait(limits.timeout, check, |why| eprintln!("waiting: {why:#}")).await
+}
+
+/// Repeats `check` until it passes, and reports its first failure.
+async fn wait<F: Future<Output = Result<()>>>(
+    limit: Duration,
+    check: impl Fn() -> F,
+    report: impl FnOnce(anyhow::Error),
+) -> Result<()> {
+    let Err(why) = in_time(check()).await else { return Ok(()) };
+    report(why);
+    poll(limit, check).await
 }
 
 #[cfg(test)]
@@ -66,5 +79,16 @@ mod tests {
             let members: Vec<MemberState> = cluster.chars().map(member).collect();
             assert_eq!(check_spare(&members, "a").is_ok(), spare, "{cluster}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_reason_for_a_wait_is_reported_before_the_wait_ends() {
+        let reason = std::cell::RefCell::new(String::new());
+        let check = || async {
+            ensure!(!reason.borrow().is_empty(), "b is down");
+            Ok(())
+        };
+        wait(Duration::from_secs(60), check, |why| *reason.borrow_mut() = why.to_string()).await.unwrap();
+        assert_eq!(reason.into_inner(), "b is down");
     }
 }
