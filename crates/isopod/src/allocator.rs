@@ -64,8 +64,6 @@ unsafe impl GlobalAlloc for Allocator {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-
     // SAFETY: the signature is that of mimalloc.h.
     unsafe extern "C" {
         fn mi_usable_size(block: *const u8) -> usize;

@@ -156,7 +156,9 @@ fn only_store(config: &Config, quota_bytes: u64) -> Result<Arc<Engine>> {
         ..isopod_etcd::Config::embedded(config.data_dir.join("etcd"))
     })?);
     let engine = engine.map_err(|error| error.advising("run `isopod snapshot restore`, or restore a backup"));
-    engine.context("failed to open the etcd store")
+    let engine = engine.context("failed to open the etcd store")?;
+    crate::high_availability::require_alone(&engine.members(), &config.data_dir)?;
+    Ok(engine)
 }
 
 /// Repairs the store's files. Once a disk that failed accepts writes, restarts the server in place, which opens the store

@@ -2,7 +2,7 @@
 
 use crate::config::Config;
 use crate::control_plane::ControlPlane;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use futures::future::BoxFuture;
 use isopod_cli::output::list;
 use isopod_client::SystemClock;
@@ -11,6 +11,7 @@ use isopod_membership::{
     Member, OwnApiServer, Server, VirtualIp, remove_members_of_deleted_nodes, settings_path, shared_cas,
 };
 use isopod_pki::shared::Settings;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -193,5 +194,30 @@ pub(crate) fn spawn_tasks(
     }
     for task in tasks {
         plane.spawn(task);
+    }
+}
+
+/// Fails if the store of a server without HA settings has other voters, which it would wait for in vain.
+pub(crate) fn require_alone(members: &[isopod_kv::Member], data_dir: &Path) -> Result<()> {
+    ensure!(
+        members.iter().filter(|member| !member.is_learner).count() < 2,
+        "this server is part of an HA cluster, but {} is missing: copy it from another server",
+        settings_path(data_dir).display()
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_store_with_other_voters_needs_the_settings_of_its_cluster() {
+        let check = |learners: [bool; 2]| {
+            let members = learners.map(|is_learner| isopod_kv::Member { is_learner, ..Default::default() });
+            require_alone(&members, Path::new("/data"))
+        };
+        check([false, true]).unwrap();
+        assert!(check([false, false]).unwrap_err().to_string().contains("/data/cluster.json is missing"));
     }
 }

@@ -31,6 +31,7 @@ mod long_polls;
 mod manual;
 mod memory;
 mod next_step;
+mod oom_score;
 mod process_info;
 mod readers;
 #[cfg(test)]
@@ -52,7 +53,6 @@ use cli::{Cli, Command};
 use components::upstream::version::VersionRequest;
 use components::upstream::{self, TranslatedArguments};
 use isopod_api::release::Selection;
-use isopod_backup::backup::Partial;
 use isopod_cli::output;
 use isopod_cli::suggestion::shorten;
 use isopod_installation::daemon::{container, fatal_signal, handover, log_writer, restart};
@@ -329,6 +329,7 @@ fn main() -> ExitCode {
     }
     if arguments.get(1).is_some_and(|a| a == "server" || a == "agent") {
         handover::inherit();
+        oom_score::protect();
     }
     // With transparent huge pages, which many systems enable by default, the allocator's arenas would take twice the
     // memory.
@@ -394,7 +395,7 @@ fn main() -> ExitCode {
             if let Some(data_dir) = data_dir {
                 isopod_installation::runs::record_failure(&data_dir, &message);
             }
-            if error.is::<Partial>() { Partial::EXIT_CODE.into() } else { ExitCode::FAILURE }
+            next_step::exit_code(&error).into()
         }
     }
 }

@@ -3,6 +3,7 @@
 use crate::agent::command::AgentArgs;
 use crate::flags::{ServerArgs, config_file};
 use anyhow::{Error, Result, anyhow};
+use isopod_backup::backup::Partial;
 use isopod_cli::flags::ParsedFlags;
 use isopod_cli::output::format_error;
 use isopod_installation::default_file::DefaultFile;
@@ -12,6 +13,23 @@ use isopod_installation::runs;
 use std::ffi::OsString;
 use std::io::ErrorKind;
 use std::path::Path;
+
+/// `EX_CONFIG`, after which systemd does not restart the service.
+const NO_RESTART: u8 = 78;
+
+/// The status with which the process exits after an error.
+pub(crate) fn exit_code(error: &Error) -> u8 {
+    if error.is::<Partial>() {
+        Partial::EXIT_CODE
+    } else if error
+        .chain()
+        .any(|cause| matches!(cause.downcast_ref(), Some(isopod_membership::Error::Removed)))
+    {
+        NO_RESTART
+    } else {
+        1
+    }
+}
 
 fn has_kind(error: &Error, kind: ErrorKind) -> bool {
     error.chain().filter_map(|cause| cause.downcast_ref::<std::io::Error>()).any(|cause| cause.kind() == kind)
@@ -91,5 +109,13 @@ mod tests {
         drop(runs::Run::begin(data_dir, "commit")?);
         assert_eq!(status(), "stopped");
         Ok(())
+    }
+
+    #[test]
+    fn only_a_removed_server_exits_with_the_status_that_prevents_a_restart() {
+        let code = exit_code(&Error::new(isopod_membership::Error::Removed).context("start"));
+        let unit = include_str!("../../../packaging/isopod.service");
+        assert!(unit.contains(&format!("\nRestartPreventExitStatus={code}\n")));
+        assert_eq!(exit_code(&anyhow!("other")), 1);
     }
 }

@@ -10,6 +10,12 @@ pub enum Error {
     /// The request is invalid; the message explains why, and often the remedy.
     #[error("{0}")]
     Refused(String),
+    /// The server's etcd member has been removed, which no restart changes.
+    #[error(
+        "this server was removed from its cluster: to join again with its volumes, run `isopod rejoin --server URL \
+         --token TOKEN`"
+    )]
+    Removed,
     /// Keys or certificates could not be read, created or written.
     #[error(transparent)]
     Keys(#[from] isopod_pki::Error),

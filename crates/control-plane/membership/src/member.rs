@@ -170,7 +170,7 @@ impl Member {
     /// Returns once this member has no place in the cluster any more.
     async fn excluded(&self) -> Error {
         tokio::select! {
-            () = self.engine.removed().cancelled() => rejoin::removed(),
+            () = self.engine.removed().cancelled() => Error::Removed,
             Some(host) = self.restored.clone() => restored::obsolete(&host),
         }
     }
@@ -218,7 +218,7 @@ impl Member {
     async fn update_peer_url(&self, peer_url: &str) -> Result<(), Error> {
         let id = self.engine.member_id();
         let Some(mut own) = self.engine.members().into_iter().find(|member| member.id == id) else {
-            return Err(rejoin::removed());
+            return Err(Error::Removed);
         };
         if own.peer_urls != [peer_url] {
             own.peer_urls = vec![peer_url.to_owned()];

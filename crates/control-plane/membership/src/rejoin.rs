@@ -26,14 +26,6 @@ const DOWN_MAX: Duration = Duration::from_secs(10);
 /// Interval between log messages while waiting.
 pub(crate) const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The error of a server whose member has been removed.
-pub(crate) fn removed() -> Error {
-    refused(
-        "this server was removed from its cluster: to join again with its volumes, run `isopod rejoin \
-         --server URL --token TOKEN`",
-    )
-}
-
 /// Adds this server as a learner, unless an earlier attempt did, and returns its bootstrap settings.
 pub(crate) async fn enter(
     name: &str,

@@ -102,10 +102,10 @@ impl Server {
     /// Waits until the process has exited, and returns the last line of its log.
     fn wait_for_exit(&mut self) -> Result<String> {
         let process = self.process.as_mut().context("the server does not run")?;
-        until("the server exits", TIMEOUT, || process.try_wait()?.context("it runs"))?;
+        let status = until("the server exits", TIMEOUT, || process.try_wait()?.context("it runs"))?;
         self.process = None;
         let log = std::fs::read_to_string(self.directory.join("log"))?;
-        Ok(log.lines().last().unwrap_or_default().to_owned())
+        Ok(format!("{status}: {}", log.lines().last().unwrap_or_default()))
     }
 
     /// Starts the server, which must refuse to run, and returns its error.

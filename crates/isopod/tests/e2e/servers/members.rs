@@ -137,7 +137,7 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     second.wait_for_members("node-2=healthy").with_context(|| first.log_tail())?;
     first.wait_for_exit()?;
     let said = first.refused_start(&[])?;
-    ensure!(said.contains("was removed from its cluster"), "{said}");
+    ensure!(said.starts_with("exit status: 78: ") && said.contains("was removed from its cluster"), "{said}");
     second.kubectl(&["create", "configmap", "alone"])?;
     let said = refusal(&second, "node-2")?;
     ensure!(said.contains("only voting member"), "{said}");
