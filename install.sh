@@ -679,6 +679,15 @@ clean_up() {
     exit $code
 }
 
+# A package that was removed still owns the settings, and `apt purge` deletes those that are not diverted.
+take_settings_from_package() {
+    [ -e /var/lib/dpkg/info/isopod.list ] || return 0
+    for file in /etc/isopod.yaml /etc/default/isopod-agent; do
+        dpkg-divert --quiet --local --no-rename --divert $file.package --add $file ||
+            echo "warning: \`apt purge isopod\` would delete $file" >&2
+    done
+}
+
 install_release() {
     refuse_package
     [ -z "$server" ] || [ "$unit" != $server_unit ] ||
@@ -715,6 +724,7 @@ install_release() {
     fi
     if [ -n "$changed$restarted$enabled" ]; then result="is installed"; else result="is up to date"; fi
     commit
+    take_settings_from_package
     withdraw_token
     # Before the wait, since a node that needs a CNI plugin is Ready only after kubectl has installed that.
     [ "$unit" = $agent_unit ] || install_kubectl
@@ -782,6 +792,9 @@ done
 for script in $scripts; do
     rm -f "$script" /etc/runlevels/*/"${script##*/}" /etc/logrotate.d/isopod
     [ $# = 0 ] || rm -f "/etc/conf.d/${script##*/}" "/var/log/${script##*/}.log"
+done
+for file in /etc/isopod.yaml /etc/default/isopod-agent; do
+    ! grep -qsxF $file.package /var/lib/dpkg/diversions || dpkg-divert --quiet --local --no-rename --remove $file
 done
 # The settings belong to the package, if that has been installed since.
 if [ $# -gt 0 ] && [ ! -e /usr/lib/systemd/system/isopod.service ]; then

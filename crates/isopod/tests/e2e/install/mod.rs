@@ -18,6 +18,12 @@ const MAIN_PID: &str = "systemctl show --property MainPID --value";
 /// The brackets keep the pattern from matching the shell.
 const CONTAINERS: &str = "pgrep -f 'demo-serve[r]'";
 
+/// Leaves the settings of a package that was removed, but not purged.
+const REMOVED_PACKAGE: &str = r"mkdir -p deb/DEBIAN deb/etc && chmod 755 deb/DEBIAN
+install -m 600 /dev/null deb/etc/isopod.yaml && echo /etc/isopod.yaml > deb/DEBIAN/conffiles
+printf '%s\n' 'Package: isopod' 'Version: 1' 'Architecture: all' 'Maintainer: a' 'Description: a' > deb/DEBIAN/control
+dpkg-deb --build deb && dpkg --install deb.deb && dpkg --remove isopod";
+
 #[test]
 fn the_script_installs_upgrades_and_uninstalls_a_server() -> Result<()> {
     sandbox!();
@@ -26,13 +32,15 @@ fn the_script_installs_upgrades_and_uninstalls_a_server() -> Result<()> {
     machine.publish("first", binary(), 0)?;
     machine.publish("next", binary(), 8)?;
     machine.publish_stand_in("broken", "return 3")?;
+    machine.run("mkdir /var/lib/dpkg && touch /var/lib/dpkg/status")?;
     let (empty, main_pid) = (machine.files()?, format!("{MAIN_PID} isopod"));
+    machine.run(REMOVED_PACKAGE)?;
 
     let began = Instant::now();
     machine.prints("curl -fsS $URL/first/install.sh | sh -s -- --base-url $URL/first", "node is Ready")?;
     println!("downloaded, installed and Ready in {:?}", began.elapsed());
     machine.prints("systemctl is-enabled isopod && stat -c %a /etc/isopod.yaml", "enabled\n600\n")?;
-    machine.run("echo 'max-pods: 99' >> /etc/isopod.yaml && isopod demo")?;
+    machine.run("echo 'max-pods: 99' >> /etc/isopod.yaml && dpkg --purge isopod && isopod demo")?;
     let (installed, pid, containers) = (machine.files()?, machine.run(&main_pid)?, machine.run(CONTAINERS)?);
     let is_undisturbed = || -> Result<()> {
         assert_eq!((machine.files()?, machine.run(CONTAINERS)?), (installed.clone(), containers.clone()));
@@ -70,6 +78,7 @@ fn the_script_installs_upgrades_and_uninstalls_a_server() -> Result<()> {
     machine
         .run("isopod-uninstall && test -d /var/lib/isopod/etcd && grep -x 'max-pods: 99' /etc/isopod.yaml")?;
     machine.run("! pgrep isopod && ! systemctl cat isopod && test ! -e /usr/local/bin/isopod")?;
+    assert_eq!(machine.run("dpkg-divert --list")?, "");
     machine.prints("sh first/install.sh --uninstall --purge", "removed /var/lib/isopod")?;
     assert_eq!(machine.files()?, empty);
     Ok(())
