@@ -203,7 +203,7 @@ impl Container<'_> {
             Some(dir) => device_filter::attach(&dir, rules).map_err(|e| {
                 Error::Shim(format!("failed to attach the device filter to {}: {e}", dir.display()))
             }),
-            None => Ok(()),
+            None => cgroups.deny_console_v1(group, rules).map_err(|e| failed(&e)),
         }
     }
 

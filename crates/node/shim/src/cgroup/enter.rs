@@ -108,6 +108,21 @@ impl Cgroups {
         }
         self.update(group, &resources.limits())
     }
+
+    /// Denies the host's console unless `rules` name it. On cgroup v1, libcgroups always allows it, which runc does not.
+    pub fn deny_console_v1(&self, group: &str, rules: &[LinuxDeviceCgroup]) -> Result<(), Error> {
+        const CONSOLE: &str = "c 5:1 rwm";
+        let is_console = |rule: &LinuxDeviceCgroup| (rule.major(), rule.minor()) == (Some(5), Some(1));
+        let Some(dir) = self.dir("devices", group).filter(|_| !rules.iter().any(is_console)) else {
+            return Ok(());
+        };
+        let allowed = std::fs::read_to_string(dir.join("devices.list")).unwrap_or_default();
+        if allowed.lines().any(|line| line == CONSOLE) {
+            write(&dir.join("devices.deny"), CONSOLE)
+        } else {
+            Ok(())
+        }
+    }
 }
 
 /// Limits the use of huge pages and, where the kernel accounts for it, their reservation.
@@ -211,9 +226,8 @@ mod tests {
             };
             files.split_whitespace().map(read).collect()
         };
-        let (set, mut expected_set) = (settings(&ours), settings(&theirs));
-        // libcgroups also allows the host's console, which runc does not.
-        expected_set[0] = expected_set[0].as_ref().map(|devices| devices.replace("c 5:1 rwm\n", ""));
+        cgroups.deny_console_v1(&theirs, &known.devices).unwrap();
+        let (set, expected_set) = (settings(&ours), settings(&theirs));
         sleep.kill().unwrap();
         sleep.wait().unwrap();
         cgroups.remove(&parent).unwrap();
