@@ -7,7 +7,9 @@
 use crate::error::Context;
 use crate::{ClusterDir, Error, Name, NodeSize, Result, wait};
 use isopod_host::cgroups::wait::{TIMEOUT, retry_while_busy};
-use isopod_host::cgroups::{CGROUP_MOUNT, LEAF, OWN_MEMBERSHIPS, delegate_cgroup, files, freezer, scope_of};
+use isopod_host::cgroups::{
+    CGROUP_MOUNT, LEAF, Membership, OWN_MEMBERSHIPS, delegate_cgroup, files, freezer, scope_of,
+};
 use isopod_host::mounts::Mount;
 use isopod_host::userns::Delegation;
 use nix::unistd::{AccessFlags, access};
@@ -43,6 +45,15 @@ impl CgroupDir {
         } else {
             Ok(Vec::new())
         }
+    }
+}
+
+/// Moves this process into the cgroups of another, as far as this user may.
+pub(crate) fn join(pid: &str) {
+    let memberships = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
+    for membership in Membership::all(&memberships) {
+        let hierarchy = Path::new(CGROUP_MOUNT).join(membership.controllers.trim_start_matches("name="));
+        let _ = write(&hierarchy.join(membership.relative_path()).join("cgroup.procs"), "0");
     }
 }
 

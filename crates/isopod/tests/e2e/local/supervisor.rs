@@ -40,9 +40,8 @@ fn a_node_is_confined_and_restarts_after_a_crash() -> Result<()> {
         ensure!(in_node(&machine, &format!("test -e {path} && ! test -w {path}"))?.ok, "{path} is writable");
     }
     ensure!(!in_node(&machine, &format!("test -e {}", machine.path("state").display()))?.ok);
-    // `node exec` stays in its caller's cgroup, and cgroup v2 has no processes in the node's root.
-    let allocate = "cd /sys/fs/cgroup; echo 0 > $(ls memory/cgroup.procs init/cgroup.procs 2>/dev/null); \
-                    echo 1000 > /proc/self/oom_score_adj; dd if=/dev/zero of=/dev/null bs=400M count=1; echo $?";
+    let allocate =
+        "echo 1000 > /proc/self/oom_score_adj; dd if=/dev/zero of=/dev/null bs=400M count=1; echo $?";
     let allocated = in_node(&machine, allocate)?;
     ensure!(allocated.out == "137\n", "{allocated:?}");
 

@@ -119,6 +119,8 @@ pub(crate) fn run_inside(pid: &str, program: &[OsString], variables: &[(OsString
             namespaces.push((File::open(&path).failed_on("open", &path)?, path));
         }
     }
+    // So that the node's limits apply to the program, and saving the cluster freezes it.
+    crate::cgroup::join(pid);
     for (file, path) in namespaces {
         setns(file, CloneFlags::empty()).failed_on("enter", &path)?;
     }
