@@ -307,8 +307,21 @@ pub(crate) async fn routes(handle: &Handle) -> Result<Vec<KernelRoute>, Error> {
     Ok(out)
 }
 
-/// The route, if it is a unicast route of the main table.
-pub(crate) fn installed(message: RouteMessage) -> Option<KernelRoute> {
+/// The destination of a route of any type that another program has put into the main table.
+pub(crate) fn foreign_destination(route: &RouteMessage) -> Option<IpNet> {
+    use rtnetlink::packet_route::route::{RouteHeader, RouteProtocol};
+    let header = &route.header;
+    let is_foreign = header.table == RouteHeader::RT_TABLE_MAIN
+        && ![ours(), RouteProtocol::Kernel].contains(&header.protocol);
+    let to = route.attributes.iter().filter(|_| is_foreign).find_map(|attribute| match attribute {
+        RouteAttribute::Destination(RouteAddress::Inet(ip)) => Some(IpAddr::V4(*ip)),
+        RouteAttribute::Destination(RouteAddress::Inet6(ip)) => Some(IpAddr::V6(*ip)),
+        _ => None,
+    })?;
+    IpNet::new(to, header.destination_prefix_length).ok()
+}
+
+fn installed(message: RouteMessage) -> Option<KernelRoute> {
     use rtnetlink::packet_route::route::{RouteHeader, RouteType};
     let v6 = message.header.address_family == rtnetlink::packet_route::AddressFamily::Inet6;
     if message.header.table != RouteHeader::RT_TABLE_MAIN || message.header.kind != RouteType::Unicast {

@@ -1,7 +1,7 @@
 //! The kernel's notifications about what the pod network has set on the host.
 
 use crate::addresses::gateway;
-use crate::{BRIDGE, Error, links};
+use crate::{BRIDGE, Error, Network, links};
 use futures::StreamExt;
 use futures::stream::BoxStream;
 use ipnet::IpNet;
@@ -53,11 +53,12 @@ impl Changes {
     }
 
     /// Waits for a change of a sysctl, or one that adds to `suspects`. Cancel safe.
-    pub(super) async fn next(&mut self, pod_cidrs: impl Fn() -> Vec<IpNet>, suspects: &mut Suspects) {
+    pub(super) async fn next(&mut self, network: &Network, suspects: &mut Suspects) {
         loop {
             tokio::select! {
                 Some(change) = self.messages.next() => {
-                    if note(&change, &pod_cidrs(), suspects) {
+                    suspects.bridge |= replaces_route(&change, network);
+                    if note(&change, &network.pod_cidrs(), suspects) {
                         return;
                     }
                 }
@@ -81,6 +82,16 @@ fn subscribe_to_sysctls() -> io::Result<Receiver> {
     socket.set_non_blocking(true)?;
     // It is polled and read like the reading end of a pipe.
     Receiver::from_file_unchecked(File::from(socket.as_fd().try_clone_to_owned()?))
+}
+
+/// Whether another program has added a route for a CIDR of the bridge. The kernel does not report the one that it replaces.
+fn replaces_route(change: &NetlinkPayload<RouteNetlinkMessage>, network: &Network) -> bool {
+    let NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewRoute(route)) = change else { return false };
+    links::foreign_destination(route).is_some_and(|to| {
+        network.pod_cidrs().contains(&to)
+            || network.config.service_cidrs.contains(&to)
+            || network.added_service_cidrs.lock().contains(&to)
+    })
 }
 
 /// Adds what a change may have broken, and returns whether there is any.

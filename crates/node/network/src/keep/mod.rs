@@ -30,17 +30,20 @@ impl Network {
         Box::pin(async move {
             self.wait_ready().await;
             let mut changes = Changes::subscribe()?;
-            // The bridge may have been deleted while no process ran.
+            // The bridge or its route may have been deleted while no process ran.
             let (ports, neighbours): (_, Vec<_>) = self.ports().into_iter().unzip();
+            let routes = links::routes(&self.handle).await.unwrap_or_default();
+            let is_routed = |range: &_| routes.iter().any(|route| route.to == *range && route.via.is_none());
+            let bridge = !self.pod_cidrs().iter().all(is_routed);
             let mut suspects =
-                Suspects { bridge: false, ports, neighbours: neighbours.concat().into_iter().collect() };
+                Suspects { bridge, ports, neighbours: neighbours.concat().into_iter().collect() };
             let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
             loop {
                 let delay = match self.restore(&suspects).await {
                     Ok(()) => {
                         backoff.reset();
                         suspects = Suspects::default();
-                        changes.next(|| self.pod_cidrs(), &mut suspects).await;
+                        changes.next(self, &mut suspects).await;
                         SETTLE
                     }
                     Err(error) => {
@@ -50,7 +53,7 @@ impl Network {
                 };
                 let collect = async {
                     loop {
-                        changes.next(|| self.pod_cidrs(), &mut suspects).await;
+                        changes.next(self, &mut suspects).await;
                     }
                 };
                 let _: Result<(), _> = tokio::time::timeout(delay, collect).await;

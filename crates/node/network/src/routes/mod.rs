@@ -100,7 +100,7 @@ pub fn run(
                 Some((change, _)) = changes.next() => {
                     if is_relevant_change(&change.payload) {
                         due = due.min(Instant::now() + SETTLE);
-                    } else if is_foreign_route_to_pods(change.payload, &nodes) {
+                    } else if is_foreign_route_to_pods(&change.payload, &nodes) {
                         due = due.min(Instant::now() + FOREIGN_ROUTE_SETTLE);
                     }
                 }
@@ -180,13 +180,11 @@ fn is_relevant_change(change: &NetlinkPayload<RouteNetlinkMessage>) -> bool {
 
 /// The kernel reports a route that replaces isopod's only as a new one.
 fn is_foreign_route_to_pods(
-    change: NetlinkPayload<RouteNetlinkMessage>,
+    change: &NetlinkPayload<RouteNetlinkMessage>,
     nodes: &BTreeMap<String, Peer>,
 ) -> bool {
     let NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewRoute(route)) = change else { return false };
-    route.header.protocol != links::ours()
-        && links::installed(route)
-            .is_some_and(|route| nodes.values().any(|node| node.ranges.contains(&route.to)))
+    links::foreign_destination(route).is_some_and(|to| nodes.values().any(|node| node.ranges.contains(&to)))
 }
 
 #[cfg(test)]

@@ -100,7 +100,11 @@ fn a_node_of_an_older_release_gets_a_direct_route_which_returns_when_deleted_or_
     one.serve();
     let reaches = || one.pod.ask_tcp("10.42.2.2:80").server() == Some("pod-2");
     eventually("a direct route", LIMIT, || one.route(two).contains(DIRECT) && reaches()).unwrap();
-    for damage in ["ip route delete 10.42.2.0/24", "ip route replace 10.42.2.0/24 via 192.0.2.77"] {
+    for damage in [
+        "ip route delete 10.42.2.0/24",
+        "ip route replace 10.42.2.0/24 via 192.0.2.77",
+        "ip route replace blackhole 10.42.2.0/24",
+    ] {
         one.machine.run(damage);
         // Well before the periodic resync.
         eventually(damage, LIMIT / 2, || one.route(two).contains(DIRECT) && reaches()).unwrap();

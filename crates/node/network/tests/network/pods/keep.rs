@@ -59,6 +59,9 @@ fn links_addresses_routes_and_sysctls_return_after_their_removal() {
             "ip route delete 10.43.0.0/16",
             "ip route delete 10.96.0.0/24",
             "ip route delete 10.42.0.0/24",
+            "ip route replace 10.42.0.0/24 via 192.0.2.9",
+            "ip route replace blackhole 10.43.0.0/16",
+            "ip route replace 10.96.0.0/24 via 192.0.2.9",
             &format!("ip link set {link} nomaster"),
             &format!("ip link set {link} down"),
             "ip neighbour flush nud all",
@@ -79,6 +82,25 @@ fn links_addresses_routes_and_sysctls_return_after_their_removal() {
         }
         run(&format!("ip link delete {link}"));
         assert_eq!(network.disconnected_sandboxes().await.unwrap(), BTreeSet::from(["b".to_owned()]));
+    });
+}
+
+#[test]
+fn the_route_to_the_pods_returns_at_a_start() {
+    on_a_node(|| async {
+        let dir = tempfile::tempdir().unwrap();
+        drop(started(dir.path()).await);
+        run("ip route delete 10.42.0.0/24");
+        let network = started(dir.path()).await;
+        let restored = async {
+            while !run("ip route").contains("10.42.0.0/24 dev isopod0") {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::select! {
+            ended = network.keep_host() => unreachable!("{ended:?}"),
+            restored = tokio::time::timeout(Duration::from_secs(60), restored) => restored.unwrap(),
+        }
     });
 }
 
