@@ -155,12 +155,18 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
     plan
 }
 
-/// Releases a deleted Service that still has this controller's addresses, for when the controller is disabled. A cloud
-/// controller manager that has replaced them removes the finalizer itself.
-pub fn release_abandoned(service: &Service, now: Timestamp) -> Plan {
-    let is_ours = ownership::recorded(service).is_some()
-        && ownership::desired_ownership(service, &|_| false) != Ownership::Yielded;
-    if service.deleting() && is_held(service) && is_ours { release(service, now) } else { Plan::nothing() }
+/// Reconciles a Service while the controller is disabled. It keeps the addresses that it has got until it is deleted, or
+/// until another load balancer replaces them, which the nodes must then not announce.
+pub fn reconcile_abandoned(service: &Service, view: &View) -> Plan {
+    if ownership::recorded(service).is_none() || is_yielded(service) {
+        Plan::nothing()
+    } else if ownership::desired_ownership(service, &|_| false) == Ownership::Yielded {
+        yield_to_other(service, view)
+    } else if service.deleting() || !is_balanced(service) {
+        release(service, view.now)
+    } else {
+        Plan::nothing()
+    }
 }
 
 /// Keeps only the requested addresses in their IP families. Returns why not, if one is not among them.

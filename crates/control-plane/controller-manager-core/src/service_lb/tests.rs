@@ -196,19 +196,19 @@ fn load_balancer_is_removed_on_type_change_or_service_deletion() {
 }
 
 #[test]
-fn a_disabled_controller_releases_only_deleted_services_with_its_own_addresses() {
-    let is_released = |change: &Value| {
-        describe(&release_abandoned(&service(change.clone()), Timestamp::UNIX_EPOCH))
-            .contains("\"finalizers\":[\"x\"]")
-    };
-    let mut change = with_addresses(&["10.0.0.1"]);
-    assert!(!is_released(&change));
-    change["metadata"]["deletionTimestamp"] = json!("2026-01-02T00:00:00Z");
-    assert!(is_released(&change));
-    change["status"]["loadBalancer"] = json!({"ingress": [{"ip": "198.51.100.1"}]});
-    assert!(!is_released(&change));
-    change["status"] = json!({});
-    assert!(!is_released(&change));
+fn a_disabled_controller_only_releases_deleted_services_and_yields_to_other_load_balancers() {
+    let plan = |change: &Value| describe(&reconcile_abandoned(&service(change.clone()), &View::default()));
+    let (mut deleted, mut taken) = (with_addresses(&["10.0.0.1"]), with_addresses(&["10.0.0.1"]));
+    assert_eq!(plan(&deleted), "");
+    deleted["metadata"]["deletionTimestamp"] = json!("2026-01-02T00:00:00Z");
+    taken["status"]["loadBalancer"] = json!({"ingress": [{"ip": "198.51.100.1"}]});
+    for (change, reason) in [(&deleted, "DeletedLoadBalancer"), (&taken, "OtherLoadBalancer")] {
+        let plan = plan(change);
+        assert!(plan.contains(reason) && plan.contains("\"finalizers\":[\"x\"]"), "{plan}");
+    }
+    // The finalizer is a cloud controller manager's.
+    deleted["status"] = json!({});
+    assert_eq!(plan(&deleted), "");
 }
 
 /// Applies the controller's write, if it has one.

@@ -1,5 +1,5 @@
 //! Records a Warning event on objects that ask a built-in feature for something in vain. Only `isopod server` does.
-//! It also removes the finalizer that the load balancer controller has left since it was disabled.
+//! It also lets go of the Services that the load balancer controller had before it was disabled.
 //!
 //! All informers run anyway, except those of Ingresses and IngressClasses while the ingress controller is off.
 
@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use isopod_api::kind::ApiObject;
-use isopod_api::view::core::Service;
+use isopod_api::view::core::{Node, Service};
 use isopod_api::view::networking::{Ingress, IngressClass};
 use isopod_client::{Informer, ObjectKey};
 use isopod_controller_manager_core::plan::Plan;
-use isopod_controller_manager_core::service_lb::release_abandoned;
+use isopod_controller_manager_core::service_lb::{View, concerns, reconcile_abandoned};
 use isopod_controller_manager_core::unserved::{
     Finding, Pending, of_claim, of_ingress, of_node, of_pod, of_policy, of_service, of_volume,
 };
@@ -41,13 +41,16 @@ pub(crate) fn register(context: &Context) -> Option<Running> {
         let (services, mut control) = (informers.get::<Service>(), new("abandoned_load_balancers"));
         control.workers(1);
         control.on(&services, |queue, change| {
-            if change.object().deleting() {
+            if concerns(change.object()) {
                 queue.add(change.key());
             }
         });
-        let (store, clock) = (services.store(), context.clock.clone());
+        let nodes = informers.get::<Node>();
+        control.needs(&nodes);
+        let (store, nodes, clock) = (services.store(), nodes.store(), context.clock.clone());
         loops.push(control.run(move |key, _| {
-            store.get(key).map_or_else(Plan::nothing, |service| release_abandoned(&service, clock.now()))
+            let view = View { nodes: nodes.list(), now: clock.now(), ..View::default() };
+            store.get(key).map_or_else(Plan::nothing, |service| reconcile_abandoned(&service, &view))
         }));
     }
     if features.ignores_network_policies {
