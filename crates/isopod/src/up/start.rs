@@ -70,13 +70,14 @@ impl Starter<'_> {
         }
     }
 
-    /// Says that the running process has not read the latest version of its configuration file.
+    /// The configuration file, if the running process has not read its latest version.
+    fn edited_config(&self) -> Option<&Path> {
+        let file = self.args.server.merged_file.as_deref().or(self.args.server.args.config.as_deref());
+        file.filter(|file| changes::is_edited(file, &self.config.data_dir))
+    }
+
     fn warn_if_edited(&self, process: Process, service: Option<Service>) {
-        let Some(file) = self.args.server.merged_file.as_ref().or(self.args.server.args.config.as_ref())
-        else {
-            return;
-        };
-        if changes::is_edited(file, &self.config.data_dir) {
+        if let Some(file) = self.edited_config() {
             let by_hand = || format!("kill {}` and then `isopod up", process.pid);
             let restart = service.map_or_else(by_hand, |service| service.command("restart"));
             eprintln!(
@@ -130,6 +131,10 @@ impl Starter<'_> {
         }
         if can_restart {
             names.extend(edited);
+            // A key that was removed, or one of an agent, is not among the wanted flags.
+            if names.is_empty() && self.edited_config().is_some() {
+                names.push(CONFIG.to_owned());
+            }
         } else if !edited.is_empty() {
             let flags = changes::list(&edited);
             eprintln!(

@@ -65,6 +65,14 @@ fn up_applies_new_flags_to_a_running_server_or_refuses_them() -> Result<()> {
     cluster.kubectl(&has_seven)?;
     contains(&cluster.isopod(&["up"], &["--max-pods=7"])?, "server is already running")?;
 
+    let file = cluster.directory.path().join("config.yaml");
+    let config = format!("--config={}", file.display());
+    for text in ["tls-min-version: VersionTLS13\n", "# No key is left.\n"] {
+        std::fs::write(&file, text)?;
+        contains(&cluster.isopod(&["up"], &[&config])?, "restarting the server to apply")?;
+    }
+    contains(&cluster.isopod(&["up"], &[])?, "server is already running")?;
+
     let failed = up(&cluster, "--kubernetes-version=1.34")?;
     ensure!(!failed.ok && failed.err.contains("starting with its previous flags again"), "{failed:?}");
     until("the server is back", Duration::from_secs(60), || cluster.kubectl(&has_seven)).map(drop)
