@@ -22,11 +22,7 @@ impl Registry {
         let stored = &resource.stored;
         let mut span = Span::nested(Kind::Internal, "cacher.Get");
         span.text("resource-version", resource_version);
-        let found = if resource_version.is_empty() && stored.form.asks_webhook() && stored.cache.is_ready() {
-            // The cache calls the webhook once for all readers of an object.
-            let snapshot = self.snapshot(resource, None).await?;
-            snapshot.get(&stored.key(namespace, name))?.cloned()
-        } else if resource_version.is_empty() {
+        let found = if resource_version.is_empty() {
             // An object that the webhook cannot convert must not fail reads of the others.
             if !stored.cache.is_ready() && !stored.form.asks_webhook() {
                 // The first read of a resource fills its cache; later ones send pre-encoded bytes.

@@ -162,10 +162,19 @@ impl Stored {
         }
     }
 
+    /// The cache keeps the answers of a conversion webhook that has been corrected since, which must not be written back.
+    fn trusts_cache(&self) -> bool {
+        !self.form.asks_webhook()
+    }
+
+    fn cached_at(&self, key: &str, revision: i64) -> Option<Arc<Entry>> {
+        self.cache.get(key).filter(|entry| entry.revision == revision && self.trusts_cache())
+    }
+
     /// The object as the cache has it. A write that starts from it finds out by its comparison whether it is current.
     pub(super) fn cached(&self, namespace: &str, name: &str) -> Option<CurrentObject> {
         let key = self.key(namespace, name);
-        let entry = self.cache.base_of_update(&key)?;
+        let entry = self.cache.base_of_update(&key).filter(|_| self.trusts_cache())?;
         Some(CurrentObject {
             object: self.cache.take_object(&key, &entry),
             revision: entry.revision,
@@ -201,7 +210,7 @@ impl Stored {
             }
         }
         let Some(kv) = get_kv(self.store(), self.store_key(namespace, name)).await? else { return Ok(None) };
-        if let Some(entry) = self.cache.get(&key).filter(|e| e.revision == kv.mod_revision) {
+        if let Some(entry) = self.cached_at(&key, kv.mod_revision) {
             return Ok(Some(entry));
         }
         let object = self.decode(&self.store_key(namespace, name), &kv.value).await?;
@@ -212,7 +221,7 @@ impl Stored {
     pub async fn current_of(&self, kv: &KeyValue) -> Result<CurrentObject, Status> {
         let key = self.cache.suffix(&kv.key).unwrap_or_default();
         let bytes = Some(kv.value.clone());
-        if let Some(entry) = self.cache.get(key).filter(|e| e.revision == kv.mod_revision) {
+        if let Some(entry) = self.cached_at(key, kv.mod_revision) {
             return Ok(CurrentObject { object: entry.object(), revision: kv.mod_revision, bytes });
         }
         let store_key = String::from_utf8_lossy(&kv.key);

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use isopod_api::{Value, json};
@@ -274,8 +275,37 @@ async fn one_conversion_call_serves_a_whole_list_or_all_watchers() {
     for watch in &mut watches {
         assert_eq!(next_event(watch).await.unwrap()["object"]["port"], "2");
     }
-    assert_eq!(caller.get(&format!("{}/h07", uri("v2"))).await.body["port"], "2");
-    assert_eq!(hook.take("/convert").len(), 1, "a hundred watches and a reader are one question");
+    assert_eq!(hook.take("/convert").len(), 1, "a hundred watches are one question");
+    server.stop();
+}
+
+#[tokio::test]
+async fn the_wrong_answer_of_a_corrected_webhook_is_neither_read_nor_written_back() {
+    static IS_WRONG: AtomicBool = AtomicBool::new(true);
+    fn webhook(path: &str, request: &Value) -> Reply {
+        let mut request = request.clone();
+        if IS_WRONG.load(Ordering::SeqCst) {
+            request["objects"]
+                .as_array_mut()
+                .unwrap()
+                .iter_mut()
+                .for_each(|one| one["hostPort"] = json!("h:0"));
+        }
+        conversion_webhook(path, &request)
+    }
+    let (server, hook) = (api_server().await, Hook::start(&["127.0.0.1"], webhook).await);
+    let caller = Caller::new(&server);
+    created(&caller, DEFINITIONS, &definition(&hook.client("/convert"), "v1")).await;
+    established(&caller, NAME).await;
+    created(&caller, &uri("v1"), &host("v1", "a", json!({"hostPort": "h:42"}))).await;
+    assert_eq!(caller.get(&uri("v2")).await.body["items"][0]["port"], "0");
+
+    IS_WRONG.store(false, Ordering::SeqCst);
+    let object = |version| format!("{}/a", uri(version));
+    assert_eq!(caller.get(&object("v2")).await.body["port"], "42");
+    let label = json!({"metadata": {"labels": {"x": "y"}}});
+    assert_eq!(caller.patch(&object("v2"), "merge-patch+json", &label).await.code, 200);
+    assert_eq!(caller.get(&object("v1")).await.body["hostPort"], "h:42");
     server.stop();
 }
 
