@@ -135,25 +135,32 @@ async fn keep_present(tools: Tools, mut published: Value) {
 
 async fn restore(tools: &Tools) -> Result<(), Status> {
     let objects = &*tools.objects;
-    let mut is_complete = objects.get("", "configmaps", "kube-system", TOKEN_TRACKING).await?.is_some();
+    let mut is_complete = true;
     for name in NAMESPACES {
         is_complete &= objects.get("", "namespaces", "", name).await?.is_some();
     }
     if !is_complete {
-        ensure_namespaces_and_tracking(tools).await?;
+        ensure_namespaces(tools).await?;
     }
     if objects.get("", "services", "default", "kubernetes").await?.is_none()
         || objects.get("networking.k8s.io", "servicecidrs", "", "kubernetes").await?.is_none()
     {
         kubernetes_service::create(tools).await?;
     }
+    if objects.get("", "configmaps", "kube-system", TOKEN_TRACKING).await?.is_none() {
+        ensure_tracking(tools).await?;
+    }
     Ok(())
 }
 
-async fn ensure_namespaces_and_tracking(tools: &Tools) -> Result<(), Status> {
+async fn ensure_namespaces(tools: &Tools) -> Result<(), Status> {
     for name in NAMESPACES {
         tools.objects.ensure("", "namespaces", "", json!({"metadata": {"name": name}})).await?;
     }
+    Ok(())
+}
+
+async fn ensure_tracking(tools: &Tools) -> Result<(), Status> {
     // Upstream's legacy token cleaner needs to know when tracking began.
     let since = tools.clock.now().strftime("%Y-%m-%d").to_string();
     let tracking = json!({"metadata": {"name": TOKEN_TRACKING}, "data": {"since": since}});
@@ -163,9 +170,19 @@ async fn ensure_namespaces_and_tracking(tools: &Tools) -> Result<(), Status> {
 async fn ensure(tools: &Tools) -> Result<(), Status> {
     let Tools { config, objects, flow, .. } = tools;
     let objects = &**objects;
-    ensure_namespaces_and_tracking(tools).await?;
+    ensure_namespaces(tools).await?;
     priority_classes::ensure(objects).await?;
-    authentication_config::ensure(&config.authentication, objects, tools.clock.now()).await?;
+    let config_maps = async {
+        ensure_tracking(tools).await?;
+        authentication_config::ensure(&config.authentication, objects, tools.clock.now()).await
+    };
+    match config_maps.await {
+        // They may be encrypted with a key that is missing. `keep_present` tries again.
+        Err(status) if status.code == 500 => {
+            tracing::warn!(error = status.message, "failed to reconcile the built-in ConfigMaps");
+        }
+        result => result?,
+    }
     tokio::try_join!(rbac::reconcile(objects), flow::configure::ensure(flow, objects))?;
     kubernetes_service::create(tools).await
 }

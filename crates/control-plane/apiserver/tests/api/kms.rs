@@ -150,3 +150,20 @@ async fn failing_kms_plugin_fails_only_the_requests_that_need_it() {
     assert_eq!(create(&caller, "x").await, 201);
     server.stop();
 }
+
+#[tokio::test]
+async fn a_server_that_cannot_decrypt_config_maps_serves_everything_else() {
+    let text = json!({"kind": "EncryptionConfiguration", "apiVersion": "apiserver.config.k8s.io/v1", "resources": [
+        {"resources": ["configmaps"], "providers": [
+            {"aesgcm": {"keys": [{"name": "a", "secret": "MDEyMzQ1Njc4OWFiY2RlZg=="}]}}]}]});
+    let (store, mut encrypting) = (MemoryStore::new(), config());
+    encrypting.encryption = Some(Arc::new(encryption::parse(&text.to_string()).unwrap()));
+    server_of(encrypting, store.clone(), |_| {}).await.stop();
+
+    let server = server_of(config(), store, |_| {}).await;
+    let caller = Caller::new(&server);
+    let map =
+        "/api/v1/namespaces/kube-system/configmaps/kube-apiserver-legacy-service-account-token-tracking";
+    assert_eq!((caller.get(map).await.code, create(&caller, "s").await), (500, 201));
+    server.stop();
+}
