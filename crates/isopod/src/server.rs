@@ -183,7 +183,7 @@ async fn stop_all(
                 biased;
                 // Clients are waiting for the next program, which keeps this server's place in the cluster.
                 () = std::future::ready(()), if isopod_connections::handover::is_restarting() => {}
-                () = plane.api.drain() => {}
+                _ = futures::future::join(plane.api.drain(), isopod_client::event_recorder::flush()) => {}
                 _ = stop_signal() => {}
             }
         }

@@ -9,7 +9,7 @@ mod pace;
 mod queued;
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -45,6 +45,22 @@ const RETRY_MIN: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 /// The API server's limit on the message of an event with an `eventTime`; other events have none.
 const MESSAGE_BYTES_MAX: usize = 1024;
+/// How long [`flush`] waits at most: for the end of a burst, and then for a second or two of writes.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(3);
+const FLUSH_POLL: Duration = Duration::from_millis(50);
+
+/// The backlogs of all recorders of the process.
+static BACKLOGS: Mutex<Vec<Weak<Mutex<Backlog>>>> = Mutex::new(Vec::new());
+
+/// Gives the queued events of all recorders some time to be written. Call it before a stop.
+pub async fn flush() {
+    let has_queued =
+        || BACKLOGS.lock().iter().filter_map(Weak::upgrade).any(|backlog| backlog.lock().count() > 0);
+    let end = Instant::now() + FLUSH_TIME_MAX;
+    while has_queued() && Instant::now() < end {
+        tokio::time::sleep(FLUSH_POLL).await;
+    }
+}
 
 isopod_metrics::metrics! {
     shared;
@@ -96,6 +112,9 @@ impl EventRecorder {
     pub fn new(client: crate::Client, component: &str, host: &str) -> Self {
         let (wake, woken) = mpsc::channel(1);
         let backlog = Arc::new(Mutex::new(Backlog::default()));
+        let mut backlogs = BACKLOGS.lock();
+        backlogs.retain(|other| other.strong_count() > 0);
+        backlogs.push(Arc::downgrade(&backlog));
         let source = Source { component: component.to_owned(), host: host.to_owned() };
         tokio::spawn(write_events(client, source, backlog.clone(), woken));
         Self { backlog, wake, target: Target::ControllerManager }
@@ -480,6 +499,17 @@ mod tests {
         }
         let (_, at_once, requests) = written(&seen).await;
         assert_eq!((at_once, requests.len()), (WRITES_MAX / 2, 100));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flush_waits_for_the_events_of_a_burst() {
+        let seen = Arc::default();
+        let recorder = EventRecorder::new(slow_server(&seen), "tester", "");
+        for n in 0..400 {
+            recorder.event(about(&format!("pod-{n}")), EventType::Normal, "Scheduled", "assigned");
+        }
+        flush().await;
+        assert_eq!(seen.lock().2.len(), 400);
     }
 
     #[tokio::test(start_paused = true)]
