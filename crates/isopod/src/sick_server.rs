@@ -1,7 +1,8 @@
 //! Lets an HA server whose store fails follow the cluster through another server, as an agent does.
 //!
 //! Its kubelet, kube-proxy, DNS and ingress thus stay current. Its controllers, its scheduler and its claim to the API's
-//! virtual IP keep using the local API server, and so pass to other servers.
+//! virtual IP keep using the local API server, and so pass to other servers. Other clients are sent away,
+//! since their watches would stay open without any change.
 
 use crate::config::Config;
 use crate::control_plane::ControlPlane;
@@ -9,6 +10,7 @@ use anyhow::Result;
 use futures::future::BoxFuture;
 use isopod_api::identity::GROUP_MASTERS;
 use isopod_api::view::discovery::EndpointSlice;
+use isopod_apiserver::ApiServer;
 use isopod_client::{Clock, Fallback, Servers, Store, SystemClock};
 use isopod_etcd::Engine;
 use isopod_kv::RangeRequest;
@@ -29,10 +31,13 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(2);
 const RECHECK_TIME_MAX: Duration = Duration::from_millis(300);
 /// Checks in a row that the store must pass before it is used again.
 const RECOVERY_CHECKS: u32 = 10;
+/// How often clients are sent away. They may return until the `kubernetes` Service has lost this server.
+const SEND_AWAY_INTERVAL: Duration = Duration::from_secs(5);
 /// The certificate is only in memory, and is issued for each failure.
 const CERTIFICATE_LIFE: Duration = Duration::from_secs(365 * 24 * 3600);
 
 struct Follower {
+    api: Arc<ApiServer>,
     engine: Arc<Engine>,
     pki: Arc<Pki>,
     slices: Store<EndpointSlice>,
@@ -52,6 +57,7 @@ pub(crate) async fn follow_others(
     let address = config.flags.advertise_address.unwrap_or(config.node_ip());
     let (slices, stop) = (plane.informers.get(), stop.clone());
     let follower = Follower {
+        api: plane.api.clone(),
         engine,
         pki: plane.pki.clone(),
         slices: slices.store(),
@@ -130,8 +136,17 @@ impl Follower {
             info!("this server's store works again, so its node uses it");
             self.fallback.set(None);
         };
+        let send_away = async {
+            loop {
+                if !self.is_store_well(CHECK_TIME_MAX).await {
+                    self.api.send_clients_away();
+                }
+                sleep(SEND_AWAY_INTERVAL).await;
+            }
+        };
         tokio::select! {
             () = recovered => {}
+            () = send_away => {}
             () = servers.watch(stop.clone()) => {}
         }
     }

@@ -12,6 +12,7 @@ use http::{Response, header};
 use isopod_api::status::Status;
 use isopod_apiserver_core::verb::Verb;
 use isopod_client::InProcessIdentity;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -69,8 +70,8 @@ pub(crate) struct Termination {
     pub(crate) close_listener: CancellationToken,
     requests: TaskTracker,
     watches: TaskTracker,
-    /// What ends each group of watches; empty without a grace period.
-    groups: Vec<CancellationToken>,
+    /// What ends each group of the watches of other processes. There is one group without a grace period.
+    groups: Mutex<Vec<CancellationToken>>,
     next_group: AtomicUsize,
     shutdown: CancellationToken,
 }
@@ -78,7 +79,7 @@ pub(crate) struct Termination {
 impl Termination {
     /// `shutdown` ends all watches that are left.
     pub(crate) fn new(sends_retry_after: bool, watch_grace: Duration, shutdown: &CancellationToken) -> Self {
-        let groups = if watch_grace.is_zero() { 0 } else { WATCH_GROUPS };
+        let groups = if watch_grace.is_zero() { 1 } else { WATCH_GROUPS };
         Self {
             sends_retry_after,
             watch_grace,
@@ -86,7 +87,7 @@ impl Termination {
             close_listener: CancellationToken::new(),
             requests: TaskTracker::new(),
             watches: TaskTracker::new(),
-            groups: (0..groups).map(|_| shutdown.child_token()).collect(),
+            groups: Mutex::new((0..groups).map(|_| shutdown.child_token()).collect()),
             next_group: AtomicUsize::new(0),
             shutdown: shutdown.clone(),
         }
@@ -125,10 +126,18 @@ impl Termination {
 
     /// What ends a new watch.
     pub(crate) fn end_of_watch(&self, parts: &Parts) -> CancellationToken {
-        if self.groups.is_empty() || is_local(parts) {
+        if is_local(parts) {
             return self.shutdown.clone();
         }
-        self.groups[self.next_group.fetch_add(1, Ordering::Relaxed) % self.groups.len()].clone()
+        let groups = self.groups.lock();
+        groups[self.next_group.fetch_add(1, Ordering::Relaxed) % groups.len()].clone()
+    }
+
+    /// Ends the present watches of other processes.
+    pub(crate) fn end_watches(&self) {
+        for group in self.groups.lock().iter_mut() {
+            std::mem::replace(group, self.shutdown.child_token()).cancel();
+        }
     }
 
     /// Refuses new requests, ends the watches, and waits for the requests that are running.
@@ -143,7 +152,8 @@ impl Termination {
         let watches = u32::try_from(self.watches.len()).unwrap_or(u32::MAX);
         tracing::info!(requests = self.requests.len(), watches, "draining requests before shutdown");
         let (start, span) = (Instant::now(), self.watch_grace.min(WATCH_INTERVAL_MAX * watches));
-        for (position, group) in (0..WATCH_GROUPS).zip(&self.groups) {
+        let groups = if self.watch_grace.is_zero() { Vec::new() } else { self.groups.lock().clone() };
+        for (position, group) in (0..WATCH_GROUPS).zip(groups) {
             sleep_until(start + span / WATCH_GROUPS * position).await;
             group.cancel();
         }
@@ -208,5 +218,14 @@ mod tests {
             assert!(timeout(half, run).await.is_ok());
             assert_eq!(ended(), count);
         }
+    }
+
+    #[test]
+    fn only_the_present_watches_are_ended_on_request() {
+        let termination = Termination::new(false, Duration::ZERO, &CancellationToken::new());
+        let present = termination.end_of_watch(&parts(WATCH));
+        termination.end_watches();
+        assert!(present.is_cancelled() && !termination.end_of_watch(&parts(WATCH)).is_cancelled());
+        assert!(!termination.shutdown.is_cancelled());
     }
 }

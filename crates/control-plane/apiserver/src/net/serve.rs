@@ -133,6 +133,12 @@ impl ApiServer {
         }
     }
 
+    /// Ends the watches of other processes, and closes their connections, so that they may reach another server.
+    pub fn send_clients_away(&self) {
+        std::mem::take(&mut *self.closers.lock()).into_values().for_each(|closer| closer.cancel());
+        self.termination.end_watches();
+    }
+
     /// Serves one connection from an unknown address.
     pub async fn connection<S>(
         self: Arc<Self>,
