@@ -87,11 +87,8 @@ fn subscribe_to_sysctls() -> io::Result<Receiver> {
 /// Whether another program has added a route for a CIDR of the bridge. The kernel does not report the one that it replaces.
 fn replaces_route(change: &NetlinkPayload<RouteNetlinkMessage>, network: &Network) -> bool {
     let NetlinkPayload::InnerMessage(RouteNetlinkMessage::NewRoute(route)) = change else { return false };
-    links::foreign_destination(route).is_some_and(|to| {
-        network.pod_cidrs().contains(&to)
-            || network.config.service_cidrs.contains(&to)
-            || network.added_service_cidrs.lock().contains(&to)
-    })
+    links::foreign_destination(route)
+        .is_some_and(|to| network.pod_cidrs().contains(&to) || network.config.service_cidrs.contains(&to))
 }
 
 /// Adds what a change may have broken, and returns whether there is any.

@@ -61,7 +61,6 @@ fn links_addresses_routes_and_sysctls_return_after_their_removal() {
             "ip route delete 10.42.0.0/24",
             "ip route replace 10.42.0.0/24 via 192.0.2.9",
             "ip route replace blackhole 10.43.0.0/16",
-            "ip route replace 10.96.0.0/24 via 192.0.2.9",
             &format!("ip link set {link} nomaster"),
             &format!("ip link set {link} down"),
             "ip neighbour flush nud all",
