@@ -131,8 +131,9 @@ impl Starter<'_> {
         }
         if can_restart {
             names.extend(edited);
-            // A key that was removed, or one of an agent, is not among the wanted flags.
-            if names.is_empty() && self.edited_config().is_some() {
+            // A key that was removed, or one of an agent, is not among the wanted flags. A service has its own command
+            // for a restart, and the install script must leave it running.
+            if !is_service && names.is_empty() && self.edited_config().is_some() {
                 names.push(CONFIG.to_owned());
             }
         } else if !edited.is_empty() {
