@@ -8,6 +8,7 @@
 
 use crate::wait::eventually;
 use anyhow::{Context, Result, bail, ensure};
+use nix::errno::Errno;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use std::fs;
 use std::io::Seek;
@@ -65,8 +66,7 @@ pub fn enter() -> Result<bool> {
     ensure!(nix::unistd::getppid().as_raw() == 1, "{INSIDE} is set outside a sandbox");
     remount_cgroups().context("failed to mount the sandbox's cgroups")?;
     for directory in PRIVATE_DIRECTORIES {
-        fs::create_dir_all(directory)?;
-        mount_new("tmpfs", Path::new(directory), "mode=755")?;
+        replace_with_tmpfs(Path::new(directory))?;
     }
     // As under systemd. The peer groups are new, so nothing propagates to the real host.
     mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SHARED, None::<&str>)?;
@@ -173,6 +173,26 @@ fn mount_new(kind: &str, path: &Path, options: &str) -> Result<()> {
         .with_context(|| format!("failed to mount {kind} on {}", path.display()))
 }
 
+/// Mounts an empty tmpfs on a directory, in a mount namespace that propagates nothing to the host.
+///
+/// The mounts below the directory are detached first. They belong to a cluster on the host, and once covered they would
+/// stay in the mount table under paths that do not exist.
+fn replace_with_tmpfs(directory: &Path) -> Result<()> {
+    fs::create_dir_all(directory)?;
+    let directory = directory.canonicalize()?;
+    let mut points = isopod_host::mounts::points_below(&directory)?;
+    // Parents come first, since they may cover other mounts.
+    points.sort();
+    for point in points {
+        match umount2(&point, MntFlags::MNT_DETACH) {
+            // A mount is detached with its parent, or when the host removes its mount point.
+            Ok(()) | Err(Errno::ENOENT | Errno::EINVAL) => {}
+            Err(error) => bail!("failed to unmount {}: {error}", point.display()),
+        }
+    }
+    mount_new("tmpfs", &directory, "mode=755")
+}
+
 /// Mounts the hierarchies again, which makes the sandbox's cgroup their root.
 fn remount_cgroups() -> Result<()> {
     for Hierarchy { path, controllers, .. } in hierarchies()? {
@@ -238,5 +258,25 @@ impl Drop for Cgroups {
                 eprintln!("{}: {error:#}", cgroup.display());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_private_directory_keeps_none_of_the_hosts_mounts_in_the_table() -> Result<()> {
+        sandbox!();
+        let root = Path::new("/var/lib/kubelet");
+        // The first is covered by the second, and the last two are stacked.
+        for point in ["pods/covered", "pods", "pods/uid/volume", "plugins/a", "plugins/a"] {
+            fs::create_dir_all(root.join(point))?;
+            mount_new("tmpfs", &root.join(point), "")?;
+        }
+        mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
+        replace_with_tmpfs(root)?;
+        assert_eq!(isopod_host::mounts::points_below(root)?, [root]);
+        Ok(())
     }
 }
