@@ -117,6 +117,7 @@ fn is_left_out(line: &Line) -> bool {
     let (metadata, controller) = (line.object.metadata(), line.object.metadata().controller());
     // A claim that was deleted by mistake stays, with its data, for as long as its pod.
     metadata.is_deleting() && !is_claim(line)
+        || leads_to_the_api_server(line)
         || match kind(line) {
             ("", "pods") => {
                 let phase = Pod::of(&line.object).status().phase();
@@ -135,6 +136,13 @@ fn is_left_out(line: &Line) -> bool {
             ) => true,
             _ => false,
         }
+}
+
+/// Whether it is the Service `kubernetes` or its endpoints, which the API server maintains.
+fn leads_to_the_api_server(line: &Line) -> bool {
+    let metadata = line.object.metadata();
+    (metadata.namespace(), metadata.name()) == ("default", "kubernetes")
+        && matches!(kind(line), ("", "services" | "endpoints") | ("discovery.k8s.io", "endpointslices"))
 }
 
 /// Whether a controller of the cluster adds the finalizer again when it is needed.
@@ -265,6 +273,22 @@ mod tests {
                 "{resource} {object}"
             );
         }
+    }
+
+    #[test]
+    fn the_api_servers_service_is_left_out_but_no_namesake() {
+        let named = |api_version: &str, resource: &str, namespace: &str| {
+            let mut line = line(api_version, resource, json!({"metadata": {"name": "kubernetes"}}));
+            line.object["metadata"]["namespace"] = namespace.into();
+            is_left_out(&line)
+        };
+        for (api_version, resource) in
+            [("v1", "services"), ("v1", "endpoints"), ("discovery.k8s.io/v1", "endpointslices")]
+        {
+            assert!(named(api_version, resource, "default"), "{resource}");
+            assert!(!named(api_version, resource, "shop"), "{resource}");
+        }
+        assert!(!named("v1", "secrets", "default"));
     }
 
     #[test]
