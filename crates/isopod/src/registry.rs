@@ -71,8 +71,13 @@ impl BoundRegistry {
 pub(crate) fn settings(config: &Config) -> ImageSettings {
     let at =
         SocketAddr::new(config.flags.advertise_address.unwrap_or(config.node_ip()), config.flags.https_port);
+    // Clients can push under every name in the certificate.
+    let remote = config.registry().filter(|address| !address.is_loopback());
+    let alias = |host: &String| Some(Address { host: host.clone(), port: remote?.port }.to_string());
+    let aliases: Vec<String> = config.flags.tls_san.iter().filter_map(alias).collect();
     ImageSettings {
         registry: config.registry().map(Address::to_string),
+        registry_aliases: (!aliases.is_empty()).then(|| aliases.join(",")),
         registry_server: config.registry().map(|_| config.node_name.clone()),
         registry_url: config.registry().map(|_| format!("https://{at}")),
         share_images: config.flags.share_images.then(|| true.to_string()),

@@ -17,6 +17,8 @@ use crate::node_settings::{NAME, NAMESPACE, NodeSettings};
 
 /// How often a new cluster's ConfigMap is looked for, which the same server is about to write.
 const POLL: Duration = Duration::from_millis(20);
+/// Keeps the ConfigMap small if the registry's address changes often.
+const ALIASES_MAX: usize = 64;
 
 /// A ConfigMap has only strings.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +27,9 @@ pub struct ImageSettings {
     /// The address of the built-in registry, as image names have it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registry: Option<String>,
+    /// Its other addresses, separated by commas: those that it had earlier, and its server's other names.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub registry_aliases: Option<String>,
     /// The name of the server that has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub registry_server: Option<String>,
@@ -37,11 +42,27 @@ pub struct ImageSettings {
 }
 
 impl ImageSettings {
+    /// The registry's other addresses.
+    pub fn aliases(&self) -> impl Iterator<Item = &str> {
+        self.registry_aliases.iter().flat_map(|aliases| aliases.split(','))
+    }
+
     /// What the cluster has after `server` has published these. Among several servers, the registry stays with its own.
-    fn over(&self, known: &Self, server: &str, is_clustered: bool) -> Self {
-        let is_of_another =
-            is_clustered && known.registry_server.as_ref().is_some_and(|owner| owner != server);
-        Self { share_images: self.share_images.clone(), ..if is_of_another { known } else { self }.clone() }
+    ///
+    /// Workloads name their images by the registry's address, so an address that is given up becomes an alias.
+    #[must_use]
+    pub fn over(&self, known: &Self, server: &str, is_clustered: bool) -> Self {
+        if is_clustered && known.registry_server.as_ref().is_some_and(|owner| owner != server) {
+            return Self { share_images: self.share_images.clone(), ..known.clone() };
+        }
+        let mut aliases = Vec::new();
+        for alias in self.aliases().chain(known.registry.as_deref()).chain(known.aliases()) {
+            if self.registry.as_deref() != Some(alias) && !aliases.contains(&alias) {
+                aliases.push(alias);
+            }
+        }
+        aliases.truncate(ALIASES_MAX);
+        Self { registry_aliases: (!aliases.is_empty()).then(|| aliases.join(",")), ..self.clone() }
     }
 
     /// Publishes the settings of `server`. Returns those of the cluster, before and after.
@@ -66,8 +87,9 @@ impl ImageSettings {
             let known = NodeSettings::read(&map)?.images;
             let new = self.over(&known, server, is_clustered);
             if new != known {
-                let data = json!({"registry": new.registry, "registry-server": new.registry_server,
-                    "registry-url": new.registry_url, "share-images": new.share_images});
+                let data = json!({"registry": new.registry, "registry-aliases": new.registry_aliases,
+                    "registry-server": new.registry_server, "registry-url": new.registry_url,
+                    "share-images": new.share_images});
                 let patch = json!({"metadata": {"resourceVersion": map.resource_version()}, "data": data});
                 maps.patch(NAME, &PatchParams::default(), &Patch::Merge(patch))
                     .await
@@ -94,6 +116,28 @@ mod tests {
             (of("b"), "b", false, of("b")),
         ] {
             assert_eq!(own.over(&of("a"), server, is_clustered), want);
+        }
+    }
+
+    #[test]
+    fn an_address_that_the_registry_gives_up_becomes_an_alias() {
+        let mut known = ImageSettings::default();
+        for (address, names, aliases) in [
+            (Some("a:1"), None, None),
+            (Some("a:1"), None, None),
+            (Some("b:2"), Some("c:2"), Some("c:2,a:1")),
+            // The registry is off while it moves to another server.
+            (None, None, Some("b:2,c:2,a:1")),
+            (Some("a:1"), None, Some("b:2,c:2")),
+        ] {
+            let own = ImageSettings {
+                registry: address.map(Into::into),
+                registry_aliases: names.map(Into::into),
+                ..ImageSettings::default()
+            };
+            known = own.over(&known, "server", false);
+            assert_eq!((known.registry.as_deref(), known.registry_aliases.as_deref()), (address, aliases));
+            assert_eq!(own.over(&known, "server", false), known, "a restart changes nothing");
         }
     }
 }

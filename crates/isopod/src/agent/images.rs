@@ -72,11 +72,14 @@ impl ClusterImages {
             }
             Role::Server { pki, own, is_clustered } => {
                 let mut settings = own.clone();
-                if *is_clustered
+                if (*is_clustered || own.registry.is_some())
                     && let Ok(Ok(published)) =
                         timeout(API_TIME_MAX, NodeSettings::fetch(self.client.clone())).await
                 {
-                    settings = published.images;
+                    settings = match is_clustered {
+                        true => published.images,
+                        false => own.over(&published.images, &self.node_name, false),
+                    };
                 }
                 Ok((settings, pki.serving_ca.certificate_pem().to_owned()))
             }
@@ -101,10 +104,13 @@ impl ClusterImages {
 
     async fn find(&self, image: &Reference) -> Result<Source> {
         let (settings, ca_pem) = self.settings().await?;
-        let registry = settings.registry.and_then(|address| address.parse::<Address>().ok());
-        let url =
-            settings.registry_url.filter(|_| registry.is_some_and(|address| address.names(&image.registry)));
-        let endpoint = |url: String| -> Result<Endpoint> {
+        let names_image =
+            |address: &str| address.parse::<Address>().is_ok_and(|at| at.names(&image.registry));
+        let registry_url = settings.registry_url.as_deref();
+        let url = registry_url.filter(|_| settings.registry.as_deref().is_some_and(names_image));
+        // Another registry may have taken an alias since, and comes first.
+        let fallback = registry_url.filter(|_| url.is_none() && settings.aliases().any(names_image));
+        let endpoint = |url: &str| -> Result<Endpoint> {
             Ok(Endpoint {
                 cluster_tls: Some(self.tls(&ca_pem)?),
                 ..Endpoint::new(format!("{url}{NODE_PREFIX}/v2"))
@@ -116,7 +122,11 @@ impl ClusterImages {
             (_, Some(_)) => Sharing::AsFallback,
             (_, None) => Sharing::Never,
         };
-        Ok(Source { built_in: url.map(endpoint).transpose()?, sharing })
+        Ok(Source {
+            built_in: url.map(endpoint).transpose()?,
+            fallback: fallback.map(endpoint).transpose()?,
+            sharing,
+        })
     }
 
     async fn resolve_tag(&self, image: &Reference) -> Result<Option<String>> {

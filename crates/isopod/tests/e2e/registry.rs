@@ -220,6 +220,27 @@ fn registry_beyond_loopback_needs_tls_and_a_token_that_rbac_allows() -> Result<(
 }
 
 #[test]
+fn images_run_under_the_registrys_earlier_address_and_its_servers_other_names() -> Result<()> {
+    sandbox!();
+    let mut cluster = cluster_with(&["--registry"])?;
+    let _agent = agents::join(&mut cluster, "node-2")?;
+    let push =
+        format!("copy --dest-tls-verify=false {} docker://localhost:5000/app:1", archive(&cluster, "first")?);
+    run_ok(&mut skopeo(&cluster, &cluster.host, &push))?;
+    cluster.terminate()?;
+    cluster.add_flag("--registry=192.168.77.2:5443");
+    cluster.add_flag("--tls-san=registry.invalid");
+    cluster.launch()?;
+    cluster.wait_ready()?;
+    for node in ["node-1", "node-2"] {
+        for address in ["localhost:5000", "registry.invalid:5443"] {
+            assert_eq!(version_on(&cluster, node, &format!("{address}/app:1"))?, "first", "{node} {address}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
 fn push_that_would_fill_the_disk_is_refused_and_leaves_the_store_its_space() -> Result<()> {
     sandbox!();
     let mut cluster = Cluster::prepare(binary(), &ClusterOptions { flags: vec!["--registry".into()] })?;

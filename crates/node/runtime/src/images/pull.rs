@@ -44,12 +44,13 @@ impl ImageStore {
     ) -> Result<ImageRecord, Error> {
         let image = parse_reference(name)?;
         let busy = Arc::new(self.busy()?);
-        let Source { built_in, sharing } = match &registries.cluster {
+        let source = match &registries.cluster {
             Some(cluster) => cluster.source(&image).await?,
             None => Source::default(),
         };
+        let sharing = source.sharing;
         let cluster = registries.cluster.as_ref().filter(|_| sharing != Sharing::Never);
-        let registry = Registry::new(image.clone(), credentials, registries, built_in)?;
+        let registry = Registry::new(image.clone(), credentials, registries, source)?;
         if self.knows(&image)?
             && let Some(digest) = registry.digest().await
             && let Some(known) = self.name_again(&image, &digest)?

@@ -131,7 +131,7 @@ impl Cluster for Others {
     /// The repository `fallback` is shared as those of the built-in registry are.
     fn source<'a>(&'a self, image: &'a Reference) -> BoxFuture<'a, Result<Source, Error>> {
         let sharing = if image.name().ends_with("/fallback") { Sharing::AsFallback } else { Sharing::First };
-        Box::pin(async move { Ok(Source { built_in: None, sharing }) })
+        Box::pin(async move { Ok(Source { sharing, ..Source::default() }) })
     }
 
     fn peers<'a>(&'a self, _: &'a Reference) -> BoxFuture<'a, Result<Peers, Error>> {

@@ -93,6 +93,8 @@ pub type Endpoints = Arc<dyn Fn(&Reference) -> Result<Vec<Endpoint>, Error> + Se
 pub struct Source {
     /// The cluster's own registry, which replaces the [`Endpoints`].
     pub built_in: Option<Endpoint>,
+    /// The same, if the image has one of its aliases. It follows the [`Endpoints`].
+    pub fallback: Option<Endpoint>,
     /// When other nodes are asked.
     pub sharing: Sharing,
 }

@@ -85,21 +85,23 @@ pub(super) struct ResolvedImage {
 pub(super) struct Registry {
     image: Reference,
     hosts: Vec<Host>,
+    /// Whether the last host is the [`Source::fallback`].
+    has_fallback: bool,
     /// Stands for all credentials that may be sent.
     pub(super) access: Access,
 }
 
 impl Registry {
-    /// `only` replaces the configured endpoints.
     pub(super) fn new(
         image: Reference,
         credentials: &Credentials,
         registries: &Registries,
-        only: Option<Endpoint>,
+        Source { built_in, fallback, .. }: Source,
     ) -> Result<Self, Error> {
         let failed = |e: &dyn std::fmt::Display| Error::Registry(format!("pull {image}: {e}"));
-        let endpoints = only.map_or_else(|| (registries.endpoints)(&image), |only| Ok(vec![only]));
-        let endpoints = endpoints.map_err(|e| failed(&e))?;
+        let endpoints = built_in.map_or_else(|| (registries.endpoints)(&image), |only| Ok(vec![only]));
+        let (mut endpoints, has_fallback) = (endpoints.map_err(|e| failed(&e))?, fallback.is_some());
+        endpoints.extend(fallback);
         let mut secrets: Vec<&[u8]> = credentials.texts().into_iter().map(str::as_bytes).collect();
         for endpoint in &endpoints {
             let all = endpoint.credentials.iter().chain(endpoint.other_credentials.values());
@@ -116,7 +118,7 @@ impl Registry {
         let access = Access::of(&image, &secrets);
         let host = |endpoint| Host::new(endpoint, &image, credentials, &registries.proxies);
         let hosts = endpoints.into_iter().map(host).collect::<Result<Vec<_>, _>>().map_err(|e| failed(&e))?;
-        Ok(Self { image, hosts, access })
+        Ok(Self { image, hosts, has_fallback, access })
     }
 
     /// Resolves the image's tag to a digest with a HEAD request, which does not count against registries' pull limits.
@@ -191,12 +193,12 @@ impl Registry {
     }
 
     /// The hosts to try, each with whether it is the last resort. The registry itself is one, even if its default
-    /// endpoint follows.
+    /// endpoint follows, but not before a fallback.
     fn hosts(&self, for_tag: bool) -> impl Iterator<Item = (&Host, bool)> {
         let fit = move |host: &&Host| host.resolves || !for_tag;
         let count = self.hosts.iter().filter(fit).count();
         let all = self.hosts.iter().filter(fit).enumerate();
-        all.map(move |(i, host)| (host, i + 1 == count || host.mirrored.is_none()))
+        all.map(move |(i, host)| (host, i + 1 == count || host.mirrored.is_none() && !self.has_fallback))
             .filter(|(host, is_last)| *is_last || !host.is_silent.load(Ordering::Relaxed))
     }
 }

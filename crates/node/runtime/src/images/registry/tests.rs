@@ -245,6 +245,21 @@ async fn the_form_of_a_token_request_is_not_redirected_to_another_host() {
 }
 
 #[tokio::test]
+async fn the_fallback_serves_an_image_only_if_its_own_registry_does_not() {
+    let manifest =
+        |name: &str| json!({"schemaVersion": 2, "config": descriptor(name), "layers": []}).to_string();
+    let fallback = Server::start(move |_, _, _| ok(&manifest("fallback"))).await;
+    for (status, expected) in [(200, "own"), (404, "fallback"), (503, "fallback")] {
+        let own = Server::start(move |_, _, _| response(status, "", &manifest("own"))).await;
+        let image = Reference::parse(&format!("{}/a", own.address)).unwrap();
+        let source = Source { fallback: Some(Endpoint::of_registry(&fallback.address)), ..Source::default() };
+        let registry =
+            Registry::new(image, &Credentials::anonymous(), &Registries::default(), source).unwrap();
+        assert_eq!(registry.manifest().await.unwrap().digest, digest(&manifest(expected)), "{status}");
+    }
+}
+
+#[tokio::test]
 async fn https_to_a_plain_http_registry_names_the_setting() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -257,7 +272,7 @@ async fn https_to_a_plain_http_registry_names_the_setting() {
     let endpoints: Endpoints = Arc::new(move |_| Ok(vec![Endpoint::new(format!("https://{address}/v2"))]));
     let registries = Registries { endpoints, ..Registries::default() };
     let image = Reference::parse("r.example/a").unwrap();
-    let registry = Registry::new(image, &Credentials::anonymous(), &registries, None).unwrap();
+    let registry = Registry::new(image, &Credentials::anonymous(), &registries, Source::default()).unwrap();
     let error = registry.manifest().await.map(drop).unwrap_err().to_string();
     let setting = format!(r#"mirrors: {{"r.example": {{endpoint: ["http://{address}"]}}}}"#);
     assert!(error.contains("speaks plain HTTP") && error.contains(&setting), "{error}");
