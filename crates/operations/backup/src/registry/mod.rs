@@ -2,6 +2,7 @@
 
 mod references;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,7 +72,8 @@ pub fn run(args: RegistryArgs) -> LocalBoxFuture<'static, Result<()>> {
             // Its objects may name images.
             RegistryCommand::Prune(_) => crate::objects::Unavailable::Fail,
         };
-        let used = references::of_cluster(&Cluster::connect(&args.data_dir)?.api, unavailable);
+        let entries = registry.entries(&BTreeSet::new()).context("failed to read the registry")?;
+        let used = references::of_cluster(&Cluster::connect(&args.data_dir)?.api, unavailable, entries);
         let used = used.context("failed to find out which images the cluster references")?;
         match args.command {
             RegistryCommand::List { output } => {
