@@ -3,7 +3,6 @@
 use super::pod_network::NodeNetwork;
 use isopod_cri::RuntimeService;
 use isopod_cri::v1::{PodSandboxStatusRequest, StopPodSandboxRequest};
-use isopod_network::Network;
 use isopod_runtime::Runtime;
 use std::collections::BTreeSet;
 use tokio_util::sync::CancellationToken;
@@ -26,9 +25,10 @@ pub(crate) fn stop_sandboxes(network: &NodeNetwork, runtime: Runtime, shutdown: 
     }));
 }
 
-/// Stops those of the `running` sandboxes that have an address without a lease. The network has deleted their links.
-pub(super) fn stop_without_lease(network: &Network, runtime: &Runtime, running: BTreeSet<String>) {
-    for sandbox in running.into_iter().filter(|sandbox| !network.has_lease(sandbox)) {
+/// Stops the running `sandboxes` that the network does not know, unless they are on the host network. Their lease is
+/// lost, or they are from before a switch to or from CNI plugins, so another pod could get their address.
+pub(super) fn stop_without_lease(runtime: &Runtime, sandboxes: BTreeSet<String>) {
+    for sandbox in sandboxes {
         let runtime = runtime.clone();
         isopod_files::blocking::spawn(async move {
             let request = PodSandboxStatusRequest { pod_sandbox_id: sandbox.clone(), verbose: false };

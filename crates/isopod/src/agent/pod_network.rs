@@ -127,22 +127,28 @@ impl NodeNetwork {
         }));
     }
 
-    /// Releases the IP addresses of sandboxes that have stopped or no longer exist.
+    /// Releases the IP addresses of sandboxes that have stopped or no longer exist, and stops those that have lost theirs.
     pub(crate) async fn release_stale_addresses(&self, runtime: &Runtime) -> Result<()> {
         let request = isopod_cri::v1::ListPodSandboxRequest::default();
         let sandboxes =
             runtime.list_pod_sandbox(request).await.context("failed to list pod sandboxes")?.items;
         let ready = isopod_cri::v1::PodSandboxState::SandboxReady as i32;
-        let live: BTreeSet<String> =
+        let mut live: BTreeSet<String> =
             sandboxes.into_iter().filter(|s| s.state == ready).map(|s| s.id).collect();
         match self {
             Self::BuiltIn(network) => {
                 network.reconcile(&live).await.context("failed to reconcile the pod network")?;
-                super::disconnected::stop_without_lease(network, runtime, live);
+                live.retain(|sandbox| !network.has_lease(sandbox));
             }
-            Self::Plugins(plugins) => plugins.reconcile(&live).await,
-            Self::External => {}
+            Self::Plugins(plugins) => {
+                plugins.reconcile(&live).await;
+                for pod in plugins.attached() {
+                    live.remove(&pod.sandbox_id);
+                }
+            }
+            Self::External => return Ok(()),
         }
+        super::disconnected::stop_without_lease(runtime, live);
         Ok(())
     }
 

@@ -387,6 +387,10 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
     cluster.launch()?;
     cluster.wait_ready()?;
     run_ok(cluster.host.command("ip").args(["link", "show", "isopod0"]))?;
+    // These pods are not drained, as those of a DaemonSet.
+    cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
+    cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
+    cluster.kubectl(&["wait", "--for=condition=Ready", "pod/hosted", "--timeout=60s"])?;
     cluster.terminate()?;
     for flag in ["--cni-conf-dir", &directory.to_string_lossy(), "--cni-bin-dir", PLUGINS] {
         cluster.add_flag(flag);
@@ -404,8 +408,6 @@ fn cni_plugins_replace_the_built_in_network() -> Result<()> {
         {"type": "portmap", "backend": "nftables", "capabilities": {"portMappings": true}}]});
     std::fs::write(directory.join("10-pods.conflist"), configuration.to_string())?;
     cluster.wait_ready()?;
-    cluster.import(&busybox(BUSYBOX)?.write(cluster.directory.path())?)?;
-    cluster.apply(&include_str!("manifests/services.yaml").replace("BUSYBOX", BUSYBOX))?;
     cluster.kubectl(&["rollout", "status", "deployment/echo", "--timeout=60s"])?;
     cluster.kubectl(&["wait", "--for=condition=Ready", "pod/hosted", "--timeout=60s"])?;
     let ip = service_ip(&cluster, "echo")?;
