@@ -63,7 +63,7 @@ impl SharedTokens {
         Arc::new(tls)
     }
 
-    /// Stores the tokens, retrying until that succeeds, and then waits for `stop`.
+    /// Stores the tokens and updates the bundles of issued ones, retrying until that succeeds, and then waits for `stop`.
     pub fn run(
         self,
         informers: &Informers,
@@ -99,11 +99,15 @@ impl SharedTokens {
         }
         for secret in stored {
             let id = field(secret, "token-id");
+            let is_for_servers = is_clustered && field(secret, "auth-extra-groups") == GROUP;
+            if is_for_servers && flag_of(secret).is_none() && secret.namespace() == NAMESPACE {
+                tokens::update_settings(client, &self.data_dir, secret).await?;
+            }
             let Some(flag) = flag_of(secret).filter(|_| !current.contains(&id)) else { continue };
             if self.seeds.iter().any(|(own, _)| *own == flag) {
                 tokens::delete(client, &id).await?;
                 tracing::info!(id, "deleted the join token of an earlier --{flag}");
-            } else if is_clustered && field(secret, "auth-extra-groups") == GROUP {
+            } else if is_for_servers {
                 // The keys in its bundle change with a CA rotation, each step of which restarts the servers.
                 let token = tokens::with_credentials(&self.data_dir, id, field(secret, "token-secret"))?;
                 tokens::grant_bundle(client, &token, secret, &tokens::bundle(&self.data_dir)?).await?;

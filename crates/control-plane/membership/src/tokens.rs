@@ -16,6 +16,7 @@ use jiff::Timestamp;
 use kube::api::{DeleteParams, ListParams};
 
 use crate::error::{Context, Error, refused};
+use crate::join_request::open_bundle;
 use crate::objects::{apply, create, dependent};
 use crate::server::settings_path;
 use crate::token::Token;
@@ -165,6 +166,24 @@ pub(crate) fn bundle(data_dir: &Path) -> Result<Bundle, Error> {
         ));
     };
     Ok(Bundle::read(&data_dir.join("pki"), settings)?)
+}
+
+/// Gives the bundle of an issued server token this server's settings, which change when a CIDR is widened or added.
+///
+/// The bundle keeps its keys, so that a token from before a CA rotation does not reveal the new CAs.
+pub(crate) async fn update_settings(client: &Client, data_dir: &Path, stored: &Secret) -> Result<(), Error> {
+    let token = with_credentials(data_dir, field(stored, "token-id"), field(stored, "token-secret"))?;
+    let sealed = secrets(client).get_opt(&bundle_name(&token.id)).await;
+    let sealed = sealed.context("failed to get the token's Secret")?;
+    // No server can join with a bundle that is missing or damaged.
+    let bundle = sealed.and_then(|sealed| open_bundle(&token, &sealed).ok());
+    match bundle.zip(Settings::read(&settings_path(data_dir))?) {
+        Some((mut bundle, settings)) if bundle.settings != settings => {
+            bundle.settings = settings;
+            grant_bundle(client, &token, stored, &bundle).await
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Stores the bundle encrypted with the token, whose stored Secret is `owner`, and lets the token read it.

@@ -1,9 +1,9 @@
 //! Servers leave with `isopod member remove` or with their Node, and a rejoin that cannot work is refused.
 
 use super::{Server, TIMEOUT, three_servers};
-use crate::sandbox;
+use crate::{binary, sandbox};
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{run, run_ok, until};
+use isopod_testkit::{Cluster, ClusterOptions, run, run_ok, until};
 
 /// Waits for an event that says why the member of a deleted Node was kept.
 fn wait_for_member_kept_event(server: &Server, reason: &str) -> Result<()> {
@@ -142,4 +142,30 @@ fn servers_are_removed_and_replaced_without_losing_quorum() -> Result<()> {
     let said = refusal(&second, "node-2")?;
     ensure!(said.contains("only voting member"), "{said}");
     Ok(())
+}
+
+#[test]
+fn a_server_token_from_before_a_conversion_to_dual_stack_admits_only_the_new_cidrs() -> Result<()> {
+    sandbox!();
+    let mut cluster = Cluster::prepare(binary(), &ClusterOptions::default())?;
+    let (mut first, mut second) =
+        (Server::new(&mut cluster, "node-1")?, Server::new(&mut cluster, "node-2")?);
+    first.launch(&["--cluster-init"])?;
+    first.wait_ready()?;
+    let (url, token) = (first.url(), first.token()?);
+    let bundles = ["get", "secrets", "-n=kube-system", "--field-selector=type=isopod.dev/join", "-o=yaml"];
+    let before = first.kubectl(&bundles)?;
+    first.terminate()?;
+    let cidrs =
+        ["--cluster-cidr=10.42.0.0/16,fd42::/48", "--service-cluster-ip-range=10.43.0.0/16,fd43::/108"];
+    first.launch(&cidrs)?;
+    until("the token's bundle changes", TIMEOUT, || {
+        ensure!(first.kubectl(&bundles)? != before);
+        Ok(())
+    })?;
+    let join = ["--server", &url, "--token", &token];
+    let refusal = second.refused_start(&join)?;
+    ensure!(refusal.contains("10.42.0.0/16 here and 10.42.0.0/16,fd42::/48 in the cluster"), "{refusal}");
+    second.launch(&[&join[..], &cidrs].concat())?;
+    first.wait_for_members("node-1=healthy node-2=healthy")
 }
