@@ -156,11 +156,13 @@ pub fn reconcile(service: &Service, view: &View) -> Plan {
 }
 
 /// Reconciles a Service while the controller is disabled. It keeps the addresses that it has got until it is deleted, or
-/// until another load balancer replaces them, which the nodes must then not announce.
+/// until another load balancer replaces or adopts them, which the nodes must then not announce.
 pub fn reconcile_abandoned(service: &Service, view: &View) -> Plan {
     if ownership::recorded(service).is_none() || is_yielded(service) {
         Plan::nothing()
-    } else if ownership::desired_ownership(service, &|_| false) == Ownership::Yielded {
+    } else if ownership::desired_ownership(service, &|_| false) == Ownership::Yielded
+        || wishes::is_of_metallb(service)
+    {
         yield_to_other(service, view)
     } else if service.deleting() || !is_balanced(service) {
         release(service, view.now)

@@ -202,7 +202,11 @@ fn a_disabled_controller_only_releases_deleted_services_and_yields_to_other_load
     assert_eq!(plan(&deleted), "");
     deleted["metadata"]["deletionTimestamp"] = json!("2026-01-02T00:00:00Z");
     taken["status"]["loadBalancer"] = json!({"ingress": [{"ip": "198.51.100.1"}]});
-    for (change, reason) in [(&deleted, "DeletedLoadBalancer"), (&taken, "OtherLoadBalancer")] {
+    let mut adopted = with_addresses(&["10.0.0.1"]);
+    adopted["metadata"]["annotations"] = json!({"metallb.io/ip-allocated-from-pool": "lan"});
+    for (change, reason) in
+        [(&deleted, "DeletedLoadBalancer"), (&taken, "OtherLoadBalancer"), (&adopted, "OtherLoadBalancer")]
+    {
         let plan = plan(change);
         assert!(plan.contains(reason) && plan.contains("\"finalizers\":[\"x\"]"), "{plan}");
     }

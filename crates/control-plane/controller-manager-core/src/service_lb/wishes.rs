@@ -14,6 +14,9 @@ use crate::meta::key;
 
 /// Services with the same value may share an address.
 const SHARING_KEY: [&str; 2] = ["metallb.io/allow-shared-ip", "metallb.universe.tf/allow-shared-ip"];
+/// MetalLB sets it on the Services that have its addresses.
+const METALLB_POOL: [&str; 2] =
+    ["metallb.io/ip-allocated-from-pool", "metallb.universe.tf/ip-allocated-from-pool"];
 /// The tenant of the ingress controller's shared ports, which are several Services with one address.
 pub(super) const INGRESS: &str = "ingress";
 
@@ -24,6 +27,11 @@ pub(super) fn tenant(service: &Service) -> String {
         && labels.get("app.kubernetes.io/managed-by").is_some_and(|manager| manager == INGRESS_MANAGER)
         && !labels.contains_key(DEDICATED_GATEWAY);
     if is_shared { INGRESS.to_owned() } else { key(service) }
+}
+
+/// Whether MetalLB has taken the Service. It keeps addresses that are in one of its pools, so they need not change.
+pub(super) fn is_of_metallb(service: &Service) -> bool {
+    annotation(service, METALLB_POOL).is_some()
 }
 
 fn annotation<'a>(service: &'a Service, keys: [&'static str; 2]) -> Option<(&'static str, &'a str)> {
