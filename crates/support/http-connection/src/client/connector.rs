@@ -104,7 +104,7 @@ async fn dial(settings: &Settings, origin: Uri) -> Result<Dialed, BoxError> {
 }
 
 /// `host:port`.
-fn address(url: &Url) -> String {
+pub(super) fn address(url: &Url) -> String {
     format!("{}:{}", url.host_str().unwrap_or_default(), url.port_or_known_default().unwrap_or(SOCKS_PORT))
 }
 

@@ -23,7 +23,7 @@ use percent_encoding::percent_decode_str;
 use tower::BoxError;
 use url::Url;
 
-use super::connector::{Connector, Dialer, Writes, is_socks};
+use super::connector::{Connector, Dialer, Writes, address, is_socks};
 use super::{HEAD_BYTES_MAX, HEADERS_MAX, Proxies, REDIRECTS_MAX, declare_empty_body, decoded};
 
 /// How a [`Client`] connects.
@@ -226,7 +226,11 @@ impl Client {
         let response = within_upload(read_timeout, &url, upload, sent).await?.map_err(|error| {
             let kind = if error.is_connect() { ErrorKind::Connect } else { ErrorKind::Exchange };
             // The pool's own message only repeats the kind.
-            Error::caused(kind, &url, std::error::Error::source(&error).unwrap_or(&error))
+            let mut failure = Error::caused(kind, &url, std::error::Error::source(&error).unwrap_or(&error));
+            if let Some(proxy) = self.settings.proxies.of(&url) {
+                failure.cause = format!("through the proxy {}: {}", address(&proxy), failure.cause);
+            }
+            failure
         })?;
         Ok(Response { read_timeout, ..Response::new(url, response) })
     }

@@ -104,6 +104,18 @@ async fn https_is_tunneled_through_an_https_proxy_and_may_end_without_close_noti
 }
 
 #[tokio::test]
+async fn an_error_names_the_proxy_without_its_password() {
+    // A socket that is bound and does not listen refuses connections.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap();
+    let client = through(&format!("http://user:secret@{address}"), Settings::default());
+    let error = get(&client, "http://r.test/a").await.unwrap_err().to_string();
+    let start = format!("failed to connect to http://r.test: through the proxy {address}: ");
+    assert!(error.starts_with(&start) && !error.contains("secret"), "{error}");
+}
+
+#[tokio::test]
 async fn a_socks_proxy_resolves_the_host_name() {
     let (listener, address) = listen().await;
     let client = through(&format!("socks5://{address}"), Settings::default());
