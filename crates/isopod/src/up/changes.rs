@@ -16,6 +16,9 @@ use std::time::{Duration, SystemTime};
 /// Flags that select the process, or that have been checked against its data directory.
 const SELECTING: [&str; 4] = [CONFIG, "data-dir", "node-name", "rootless"];
 
+/// The environment variable in which `isopod up` notes a process's configuration files, one on each line.
+const CONFIG_FILES: &str = "ISOPOD_UP_CONFIG_FILES";
+
 /// Flags whose file a process writes, or reads again by itself.
 const NOT_READ_ONCE: [&str; 9] = [
     CONFIG,
@@ -60,6 +63,22 @@ pub(super) fn is_edited(file: &Path, data_dir: &Path) -> bool {
         file.metadata().is_ok_and(|found| found.is_file() && found.modified().ok() > started)
     };
     with_drop_ins(file).is_ok_and(|files| files.iter().any(is_newer))
+}
+
+/// The variable for a process that is started with a configuration file and its drop-ins.
+pub(super) fn config_files_variable(file: Option<&Path>) -> (String, String) {
+    let files = file.and_then(|file| with_drop_ins(file).ok()).unwrap_or_default();
+    let paths = files.iter().filter(|file| file.is_file()).filter_map(|file| std::path::absolute(file).ok());
+    // Those are pipes and open files of this command.
+    let paths = paths.filter(|path| !path.starts_with("/dev") && !path.starts_with("/proc"));
+    let lines: Vec<String> = paths.filter_map(|path| path.into_os_string().into_string().ok()).collect();
+    (CONFIG_FILES.to_owned(), lines.join("\n"))
+}
+
+/// Whether a configuration file or drop-in has been deleted since `isopod up` started the process.
+pub(super) fn has_lost_config_file(process: Process) -> bool {
+    let is_lost = |files: &str| files.lines().any(|file| !Path::new(file).exists());
+    process.variables().iter().any(|(name, files)| name == CONFIG_FILES && is_lost(files))
 }
 
 /// The `running` flags that name a file which has changed since the process `started`. isopod itself maintains the files

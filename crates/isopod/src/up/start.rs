@@ -12,7 +12,7 @@ use crate::flags::ServerArgs;
 use crate::flags::config_file::NodeCommand;
 use crate::last_start;
 use anyhow::{Context, Result, bail};
-use isopod_cli::config_file::CONFIG;
+use isopod_cli::config_file::{CONFIG, drop_in_directory};
 use isopod_cli::flags::{ParsedFlags, TOKEN_FLAGS};
 use isopod_installation::daemon::restart::without_join_flags;
 use isopod_installation::process::Process;
@@ -70,10 +70,13 @@ impl Starter<'_> {
         }
     }
 
+    fn config_file(&self) -> Option<&Path> {
+        self.args.server.merged_file.as_deref().or(self.args.server.args.config.as_deref())
+    }
+
     /// The configuration file, if the running process has not read its latest version.
     fn edited_config(&self) -> Option<&Path> {
-        let file = self.args.server.merged_file.as_deref().or(self.args.server.args.config.as_deref());
-        file.filter(|file| changes::is_edited(file, &self.config.data_dir))
+        self.config_file().filter(|file| changes::is_edited(file, &self.config.data_dir))
     }
 
     fn warn_if_edited(&self, process: Process, service: Option<Service>) {
@@ -133,7 +136,8 @@ impl Starter<'_> {
             names.extend(edited);
             // A key that was removed, or one of an agent, is not among the wanted flags. A service has its own command
             // for a restart, and the install script must leave it running.
-            if !is_service && names.is_empty() && self.edited_config().is_some() {
+            let has_changed = || self.edited_config().is_some() || changes::has_lost_config_file(process);
+            if !is_service && names.is_empty() && has_changed() {
                 names.push(CONFIG.to_owned());
             }
         } else if !edited.is_empty() {
@@ -189,14 +193,16 @@ impl Starter<'_> {
         Some(Replaced { arguments, proxy_variables })
     }
 
-    /// A restart keeps each proxy variable that this command does not have, since sudo drops them.
-    fn kept_variables(&self, previous: Option<&Replaced>) -> Vec<(String, String)> {
+    /// The variables for a new process. A restart keeps each proxy variable that this command does not have, since sudo
+    /// drops them.
+    fn variables(&self, previous: Option<&Replaced>) -> Vec<(String, String)> {
         let own = own_proxy_variables();
         let all = previous
             .filter(|_| !self.args.reset_flags)
             .into_iter()
             .flat_map(|previous| &previous.proxy_variables);
-        all.filter(|(name, _)| !own.iter().any(|(own, _)| own.eq_ignore_ascii_case(name))).cloned().collect()
+        let kept = all.filter(|(name, _)| !own.iter().any(|(own, _)| own.eq_ignore_ascii_case(name)));
+        kept.cloned().chain([changes::config_files_variable(self.config_file())]).collect()
     }
 
     /// The flags for a service. `remembered` are those of the last start, which are passed on unless they were the
@@ -239,7 +245,7 @@ impl Starter<'_> {
         store_secrets(&mut flags, data_dir)?;
         let previous = self.stop(service);
         let Some(service) = service else {
-            let mut variables = self.kept_variables(previous.as_ref());
+            let mut variables = self.variables(previous.as_ref());
             variables
                 .push((last_start::VARIABLE.to_owned(), serde_json::to_string(&last_start::of(&flags)?)?));
             let arguments = server_arguments(&flags, data_dir)?;
@@ -289,12 +295,19 @@ impl Starter<'_> {
         }
         self.warn_before_start(&remembered);
         let file = flags.0.get(CONFIG).and_then(|files| files.last()).map(Path::new);
+        // The agent could not start again, not even with its previous flags.
+        if let Some(file) = file.filter(|file| !file.exists() && !drop_in_directory(file).is_dir()) {
+            bail!(
+                "{}, the file of --config, is missing: pass another file, or --reset-flags",
+                file.display()
+            );
+        }
         let service = through_service::select(data_dir, file).await?;
         // The agent's saved flags may lift a requirement, so a failed check is only a warning.
         check_machine(self.config, self.begin, false).await?;
         let previous = self.stop(service);
         let Some(service) = service else {
-            let variables = self.kept_variables(previous.as_ref());
+            let variables = self.variables(previous.as_ref());
             let agent = Background::start_with("agent", flags.arguments(), variables, data_dir, self.begin)?;
             return Ok(Started::Background(agent, previous));
         };

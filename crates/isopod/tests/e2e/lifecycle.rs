@@ -71,6 +71,12 @@ fn up_applies_new_flags_to_a_running_server_or_refuses_them() -> Result<()> {
         std::fs::write(&file, text)?;
         contains(&cluster.isopod(&["up"], &[&config])?, "restarting the server to apply")?;
     }
+    let drop_in = file.with_extension("yaml.d").join("tls.yaml");
+    std::fs::create_dir(file.with_extension("yaml.d"))?;
+    std::fs::write(&drop_in, "tls-min-version: VersionTLS13\n")?;
+    contains(&cluster.isopod(&["up"], &[])?, "restarting the server to apply")?;
+    std::fs::remove_file(&drop_in)?;
+    contains(&cluster.isopod(&["up"], &[])?, "restarting the server to apply")?;
     contains(&cluster.isopod(&["up"], &[])?, "server is already running")?;
 
     let failed = up(&cluster, "--kubernetes-version=1.34")?;

@@ -127,18 +127,22 @@ impl Process {
         words.skip(1).map(|word| OsStr::from_bytes(word).to_owned()).collect()
     }
 
-    /// The proxy variables that it was started with.
-    pub fn proxy_variables(&self) -> Vec<(String, String)> {
+    /// The environment that it was started with; empty if it is gone.
+    pub fn variables(&self) -> Vec<(String, String)> {
         let all = std::fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default();
         let all = String::from_utf8_lossy(&all);
+        let pairs = all.split('\0').filter_map(|pair| pair.split_once('='));
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    /// The proxy variables that it was started with.
+    pub fn proxy_variables(&self) -> Vec<(String, String)> {
         let is_proxy = |name: &str| {
             ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY"]
                 .iter()
                 .any(|own| name.eq_ignore_ascii_case(own))
         };
-        let pairs =
-            all.split('\0').filter_map(|pair| pair.split_once('=')).filter(|(name, _)| is_proxy(name));
-        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+        self.variables().into_iter().filter(|(name, _)| is_proxy(name)).collect()
     }
 
     /// Its [`memory`].
