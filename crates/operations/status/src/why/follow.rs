@@ -127,7 +127,7 @@ pub(super) async fn follow(reader: &Reader, workload: &Subject, only: Option<&st
         last_error = found.as_ref().err().cloned();
         for pod in found.iter().flatten() {
             let (metadata, status) = (pod.metadata(), Pod::of(pod).status());
-            let all = status.init_container_statuses().iter().chain(status.container_statuses());
+            let all = super::logs::container_statuses(status);
             for container in all.filter(|one| only.is_none_or(|name| name == one.name())) {
                 let Some(id) = run_of(container) else { continue };
                 let id = (metadata.uid().to_owned(), container.name().to_owned(), id.to_owned());

@@ -10,7 +10,7 @@ use clap::Args;
 use futures::future::LocalBoxFuture;
 use isopod_api::Value;
 use isopod_api::view::View;
-use isopod_api::view::core::Pod;
+use isopod_api::view::core::{ContainerStatus, Pod, PodStatus};
 use isopod_cli::output::{age, write_bytes};
 use isopod_diagnosis::logs::{KeptPod, KeptPods, LogOptions};
 use isopod_diagnosis::text::{command, printable};
@@ -179,6 +179,16 @@ pub(super) async fn within<T>(read: impl Future<Output = Result<T, Error>>) -> R
     outcome.unwrap_or_else(|_| Err(Error::Failed("no answer in time".to_owned())))
 }
 
+/// The statuses of all containers that can have a log.
+pub(super) fn container_statuses(status: &PodStatus) -> impl Iterator<Item = &ContainerStatus> {
+    let lists = [
+        status.init_container_statuses(),
+        status.container_statuses(),
+        status.ephemeral_container_statuses(),
+    ];
+    lists.into_iter().flatten()
+}
+
 /// The logs of the containers that have run, by the age of their pods.
 fn logs<'a>(existing: &'a [Value], kept: &'a [KeptPod]) -> Vec<Log<'a>> {
     let mut logs = Vec::new();
@@ -195,7 +205,7 @@ fn logs<'a>(existing: &'a [Value], kept: &'a [KeptPod]) -> Vec<Log<'a>> {
     }
     for pod in existing {
         let (metadata, status) = (pod.metadata(), Pod::of(pod).status());
-        for container in status.init_container_statuses().iter().chain(status.container_statuses()) {
+        for container in container_statuses(status) {
             let has_previous = container.last_state().terminated().if_set().is_some();
             if has_previous || container.state().waiting().if_set().is_none() {
                 let created = metadata.creation_timestamp().get();
@@ -275,6 +285,7 @@ mod tests {
             "status": {
                 "initContainerStatuses": [{"name": "init", "state": {"running": {}}}],
                 "containerStatuses": [{"name": "app", "state": {"waiting": {"reason": "PodInitializing"}}}],
+                "ephemeralContainerStatuses": [{"name": "debug", "state": {"terminated": {}}}],
             },
         })];
         let kept: Vec<KeptPod> = serde_json::from_value(serde_json::json!([
@@ -287,7 +298,11 @@ mod tests {
         let headings: Vec<String> = logs(&existing, &kept).iter().map(|log| log.heading(now)).collect();
         assert_eq!(
             headings,
-            ["==> pod old, container app, deleted 5m ago <==", "==> pod new, container init <=="]
+            [
+                "==> pod old, container app, deleted 5m ago <==",
+                "==> pod new, container init <==",
+                "==> pod new, container debug <=="
+            ]
         );
     }
 }
