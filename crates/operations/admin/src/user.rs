@@ -37,7 +37,7 @@ enum UserCommand {
         #[command(flatten)]
         kubeconfig: KubeconfigFlags,
     },
-    /// Print a new kubeconfig for a user and revoke the previous one immediately
+    /// Print a new kubeconfig for a user and revoke the previous one
     Renew {
         /// User name
         name: String,
@@ -46,7 +46,7 @@ enum UserCommand {
     },
     /// List users with their roles and the expiry of their kubeconfigs
     List,
-    /// Revoke a user's kubeconfig immediately and remove their permissions
+    /// Revoke a user's kubeconfig and remove their permissions
     Remove {
         /// User name
         name: String,
