@@ -5,7 +5,8 @@
 use std::path::{Component, Path, PathBuf};
 
 use isopod_api::keys::{LOCAL_PROVISIONER, PATH, SHARED, SHARED_PATH_PREFIX};
-use isopod_api::view::core::{Node, PersistentVolume};
+use isopod_api::view::View;
+use isopod_api::view::core::{LocalVolumeSource, Node, PersistentVolume};
 use isopod_api::view::storage::StorageClass;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -92,16 +93,19 @@ impl ClassPath {
     }
 
     /// `None` if the volume is in its node's data directory.
+    ///
+    /// The annotations count only if they agree with the directory that pods mount. Version 0.2 keeps them when it
+    /// restores a volume into the data directory.
     pub fn of_volume(volume: &PersistentVolume) -> Option<Self> {
         let annotations = volume.metadata().annotations();
-        Some(Self {
-            path: annotations.get(PATH)?.to_owned(),
-            is_shared: annotations.get(SHARED) == Some("true"),
-        })
+        let (path, mounted) = (annotations.get(PATH)?, Path::new(volume.spec().local().path()));
+        let agrees = mounted.parent().is_none_or(|parent| parent == Path::new(path));
+        agrees.then(|| Self { path: path.to_owned(), is_shared: annotations.get(SHARED) == Some("true") })
     }
 
     /// Notes in a volume which path has it. [`VolumeRoot::assign`](super::VolumeRoot::assign) must follow.
     pub fn record(path: Option<&Self>, volume: &mut PersistentVolume) {
+        volume.spec_mut().local_mut().remove(LocalVolumeSource::PATH);
         let annotations = volume.metadata_mut().annotations_mut();
         annotations.retain(|key, _| ![PATH, SHARED].contains(&key));
         if let Some(Self { path, is_shared }) = path {
@@ -133,7 +137,6 @@ impl ClassPath {
 
 #[cfg(test)]
 mod tests {
-    use isopod_api::view::View;
     use isopod_api::{Value, json};
 
     use super::*;
@@ -169,6 +172,20 @@ mod tests {
             assert!(parsed(parameters.clone()).unwrap_err().contains(why), "{parameters}");
         }
         assert_eq!(parsed(json!({"other": "x"})), Ok(None));
+    }
+
+    #[test]
+    fn a_volume_has_its_recorded_path_only_if_pods_mount_it_from_there() {
+        let volume = |mounted: &str| {
+            let metadata = json!({"name": "v", "annotations": {PATH: "/mnt/slow"}});
+            PersistentVolume::from_json(json!({"metadata": metadata, "spec": {"local": {"path": mounted}}}))
+        };
+        let slow = ClassPath { path: "/mnt/slow".into(), is_shared: false };
+        assert_eq!(ClassPath::of_volume(&volume("/mnt/slow/v")).as_ref(), Some(&slow));
+        let mut restored = volume("/var/lib/isopod/kubelet/local-volumes/v");
+        assert_eq!(ClassPath::of_volume(&restored), None);
+        ClassPath::record(Some(&slow), &mut restored);
+        assert_eq!(ClassPath::of_volume(&restored), Some(slow));
     }
 
     #[test]
