@@ -4,6 +4,7 @@ use super::{Machine, TIMEOUT, broken_release, contains, copy, next_release, rele
 use crate::{binary, sandbox};
 use anyhow::{Result, ensure};
 use isopod_testkit::{Lan, run, until};
+use serde_json::json;
 use std::path::Path;
 
 fn check_refusals(server: &Machine, crashing: &Path) -> Result<()> {
@@ -20,6 +21,22 @@ fn check_refusals(server: &Machine, crashing: &Path) -> Result<()> {
     server.failed_upgrade(crashing, &["--sha256", &"0".repeat(64)], "is not in --sha256")?;
     server.failed_upgrade(crashing, &["--skip=node-9"], "has no node node-9")?;
     Ok(())
+}
+
+/// Version 0.2 does not know the paths of StorageClasses.
+fn check_downgrade_with_a_class_path(server: &Machine) -> Result<()> {
+    let on_node = json!({"key": "kubernetes.io/hostname", "operator": "In", "values": ["node-1"]});
+    let volume = json!({"apiVersion": "v1", "kind": "PersistentVolume",
+        "metadata": {"name": "slow", "annotations": {"isopod.io/path": "/mnt/slow"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "local": {"path": "/mnt/slow/slow"},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_node]}]}}}});
+    let file = server.directory.join("volume.json");
+    std::fs::write(&file, volume.to_string())?;
+    server.kubectl(&format!("create -f {}", file.display()))?;
+    let old =
+        broken_release(&server.directory, "previous", r#"{} else return puts("isopod 0.2.0\nupgrade") < 0"#)?;
+    server.failed_upgrade(&old, &[], "for lost, such as slow (1 in all)")?;
+    server.kubectl("delete pv slow").map(drop)
 }
 
 /// Nodes may read a server's files, and nobody can write them through the API.
@@ -96,6 +113,7 @@ fn a_failed_upgrade_is_rolled_back() -> Result<()> {
 
     let crashing = broken_release(directory, "crashing", "raise(SIGKILL)")?;
     check_refusals(&server, &crashing)?;
+    check_downgrade_with_a_class_path(&server)?;
     check_access(&server)?;
     check_node_settings(&server)?;
     check_unsigned_order(&server, &agent)?;

@@ -12,6 +12,7 @@
 
 mod binary;
 mod coordinator;
+mod downgrade;
 mod external;
 mod flags;
 mod follower;
@@ -119,13 +120,10 @@ pub fn run(args: UpgradeArgs) -> LocalBoxFuture<'static, Result<()>> {
         );
         let running = local::running(data_dir)?;
         if running != target {
-            kubernetes::check_binary(
-                &node,
-                &store.output(&target, "version").await.unwrap_or_default(),
-                limits,
-            )
-            .await
-            .with_context(|| format!("cannot upgrade to {target}"))?;
+            let version = store.output(&target, "version").await.unwrap_or_default();
+            let refusal = || format!("cannot upgrade to {target}");
+            kubernetes::check_binary(&node, &version, limits).await.with_context(refusal)?;
+            downgrade::check_volumes(&node, &version, limits).await.with_context(refusal)?;
             store.prune(binaries.iter().map(|binary| &binary.digest).chain([&running]));
         }
         if running != target && node.is_server() && !args.no_snapshot {
