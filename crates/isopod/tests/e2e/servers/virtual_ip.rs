@@ -3,7 +3,7 @@
 use super::{Server, TIMEOUT, three_servers};
 use crate::sandbox;
 use anyhow::{Context, Result, ensure};
-use isopod_testkit::{Host, eventually, run_ok, until};
+use isopod_testkit::{Host, Process, eventually, run_ok, until};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Instant;
 
@@ -27,6 +27,20 @@ pub(super) fn holder(servers: &[Server], client: &Host, vip: IpAddr) -> Result<u
         ensure!(holders.len() == 1, "{holders:?}");
         Ok(holders[0])
     })
+}
+
+/// A watch whose client sends nothing after its request, not even a keep-alive probe.
+fn quiet_watch(server: &Server, client: &Host, vip: IpAddr) -> Result<Process> {
+    let (pki, log) = (server.directory.join("data/pki"), server.directory.join("watch"));
+    let mut curl = client.command("curl");
+    curl.args(["-sk", "--http1.1", "--no-keepalive", "--no-buffer"]);
+    curl.arg("--cert").arg(pki.join("admin.crt")).arg("--key").arg(pki.join("admin.key"));
+    curl.arg(format!("https://{}/api/v1/namespaces?watch=true", SocketAddr::new(vip, 6443)));
+    let watch = Process::start_logged(&mut curl, &log)?;
+    eventually("the watch has begun", TIMEOUT, || {
+        std::fs::read_to_string(&log).is_ok_and(|events| events.contains("kube-system"))
+    })?;
+    Ok(watch)
 }
 
 /// Waits until the client's neighbour cache names another server. The client sends nothing meanwhile, so only an
@@ -86,8 +100,10 @@ fn an_ipv4_virtual_ip_fails_over_to_a_healthy_server() -> Result<()> {
     servers[old].launch(&flags)?;
     servers[old].wait_ready()?;
 
-    let (old, begin) = (holder(&servers, client, vip)?, Instant::now());
+    let old = holder(&servers, client, vip)?;
+    let (mut watch, begin) = (quiet_watch(&servers[old], client, vip)?, Instant::now());
     servers[old].terminate()?;
+    eventually("the client learns that its watch has ended", TIMEOUT, || !watch.is_running())?;
     ensure!(!holds(&servers[old], vip), "a server that has stopped still has the address");
     announced("stopped", begin, &servers, old, client, vip)?;
     holder(&servers, client, vip)?;
