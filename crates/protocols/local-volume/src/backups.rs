@@ -169,9 +169,56 @@ impl Record {
                 || self.schedules.values().any(|state| state.repository == **name)
         })
     }
+
+    /// When the newest recorded backup of a volume outside `repository` began. A run does not name its volumes, so one
+    /// that left any out does not count.
+    pub fn last_elsewhere(&self, repository: &str, volume: &PersistentVolume) -> Option<Timestamp> {
+        let created = volume.metadata().creation_timestamp().get()?;
+        let has_volume = |run: &&Run| {
+            (run.error.is_none() && run.missing + run.skipped == 0)
+                && run.time.as_second() > created.as_second()
+                && run.namespace.as_ref().is_none_or(|name| name == volume.spec().claim_ref().namespace())
+        };
+        self.runs
+            .iter()
+            .filter(|run| run.repository != repository)
+            .filter(has_volume)
+            .map(|run| run.time)
+            .max()
+    }
 }
 
 /// When the latest backup that has the volume began.
 pub fn last_of(volume: &PersistentVolume) -> Option<Timestamp> {
     volume.metadata().annotations().get(LAST_BACKUP)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use isopod_api::json;
+
+    use super::*;
+
+    #[test]
+    fn a_backup_in_another_repository_counts_only_if_it_must_have_the_volume() -> Result<(), jiff::Error> {
+        let volume = PersistentVolume::from_json(json!({
+            "metadata": {"creationTimestamp": "2027-01-02T00:00:00Z"},
+            "spec": {"claimRef": {"namespace": "shop"}},
+        }));
+        let last = |run: Run| Record { runs: vec![run], ..Record::default() }.last_elsewhere("/a", &volume);
+        let whole = Run { repository: "/b".into(), time: "2027-01-03T00:00:00Z".parse()?, ..Run::default() };
+        assert_eq!(last(whole.clone()), Some(whole.time));
+        assert_eq!(last(Run { namespace: Some("shop".into()), ..whole.clone() }), Some(whole.time));
+        for run in [
+            Run { repository: "/a".into(), ..whole.clone() },
+            Run { time: "2027-01-01T00:00:00Z".parse()?, ..whole.clone() },
+            Run { namespace: Some("blog".into()), ..whole.clone() },
+            Run { missing: 1, ..whole.clone() },
+            Run { skipped: 1, ..whole.clone() },
+            Run { error: Some("failed".into()), ..whole.clone() },
+        ] {
+            assert_eq!(last(run.clone()), None, "{run:?}");
+        }
+        Ok(())
+    }
 }

@@ -176,9 +176,12 @@ fn remove(
     repository.forget(removed).context("failed to remove the backups")?;
     removed.iter().for_each(|backup| println!("deleted {}", backup.name));
     record::if_running(data_dir, &|record| {
-        record.runs.retain(|run| removed.iter().all(|backup| backup.name != run.name))
+        let place = location.place.to_string();
+        record
+            .runs
+            .retain(|run| run.repository != place || removed.iter().all(|backup| backup.name != run.name))
     });
-    if let Err(error) = record::unmark_volumes(data_dir, repository, removed) {
+    if let Err(error) = record::unmark_volumes(data_dir, location, repository, removed) {
         eprintln!("warning: failed to update the last backup of the volumes: {}", format_error(&error));
     }
     record::require_none_missed(data_dir, location).context("no space was freed")?;

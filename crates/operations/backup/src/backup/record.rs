@@ -76,7 +76,12 @@ async fn annotate(api: &Client, volume: &str, annotations: serde_json::Value) ->
 }
 
 /// Moves the last backup of volumes from a `removed` one to the newest other that has them, if a server runs here.
-pub(super) fn unmark_volumes(data_dir: &Path, repository: &Repository, removed: &[&Backup]) -> Result<()> {
+pub(super) fn unmark_volumes(
+    data_dir: &Path,
+    location: &Location,
+    repository: &Repository,
+    removed: &[&Backup],
+) -> Result<()> {
     if removed.is_empty() || Process::running_server(data_dir).is_err() {
         return Ok(());
     }
@@ -89,7 +94,9 @@ pub(super) fn unmark_volumes(data_dir: &Path, repository: &Repository, removed: 
     let mut kept = repository.listed_backups();
     kept.retain(|backup| removed.iter().all(|gone| gone.name != backup.name));
     kept.sort_by_key(|backup| backup.time);
+    let record = wait(in_time(read(&api)))?;
     let mark = |volume: &PersistentVolume, time: Option<Timestamp>| {
+        let time = time.max(record.last_elsewhere(&location.place.to_string(), volume));
         let annotations = json!({LAST_BACKUP: time.map(|time| format!("{time:.0}"))});
         wait(in_time(annotate(&api, volume.name(), annotations)))
     };
