@@ -34,9 +34,11 @@ function volumeRow(volume) {
   const [last, error] = [annotations[LAST_BACKUP], annotations[BACKUP_ERROR]];
   const move = parsed(annotations[MOVE]);
   const isMoving = move && !['Done', 'Failed'].includes(move.phase);
+  // Version 0.2 keeps the annotation when it restores a volume into the data directory.
+  const path = volume.spec.local?.path?.startsWith(`${annotations[PATH]}/`) && annotations[PATH];
   return [
     h('a', { href: toObject('persistentvolumes', '', name) }, claimOf(volume)),
-    [node ?? 'shared', annotations[PATH]].filter(Boolean).join(':'),
+    [node ?? 'shared', path].filter(Boolean).join(':'),
     volume.spec.capacity?.storage,
     isMoving ? badge(`Moving to ${move.to}`, 'wait') : badge(volume.status?.phase ?? ''),
     [last ? h('span', { title: moment(last) }, `${age(last)} ago`) : h('span.quiet', 'never'), error && h('p.bad', prose(`Not in the latest: ${error}`))],
