@@ -156,6 +156,13 @@ fn up_starts_a_stopped_agent_as_an_agent() -> Result<()> {
             .is_ok_and(|s| s == "7 10260")
     })?;
     contains(&run_ok(&mut agent.isopod("up"))?, "agent is already running")?;
+
+    let file = agent.directory.join("agent.yaml");
+    std::fs::write(&file, "deleted-pod-log-retention: 1h\n")?;
+    contains(&run_ok(agent.isopod("up").arg("--config").arg(&file))?, "agent started")?;
+    std::fs::remove_file(&file)?;
+    contains(&run(&mut agent.isopod("up"), None)?.err, "the file of --config, is missing")?;
+    contains(&run_ok(&mut agent.isopod("down"))?, "agent stopped")?;
     for name in ["pki", "etcd"] {
         ensure!(!agent.directory.join("data").join(name).exists(), "a cluster was created");
     }
