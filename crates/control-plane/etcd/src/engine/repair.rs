@@ -61,8 +61,13 @@ impl Engine {
                     Ok((verifier, bytes)) => (next, debt) = (Ok(verifier), debt + bytes),
                     Err(damage) => break Some(damage),
                 }
-                if !is_known {
+                if !is_known && debt >= PIECE_BYTES {
                     tokio::time::sleep(pause * (debt / PIECE_BYTES) as u32).await;
+                    // A large file takes hours, and a removed one keeps its space while it is open.
+                    if !self.is_needed(&file).await {
+                        debt = 0;
+                        break None;
+                    }
                 }
                 debt %= PIECE_BYTES;
             };

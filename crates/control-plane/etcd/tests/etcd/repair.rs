@@ -113,6 +113,33 @@ async fn a_single_member_names_the_key_whose_only_copy_is_damaged_and_keeps_its_
     assert_eq!(files(directory.path(), ""), before);
 }
 
+#[tokio::test]
+async fn a_pass_lets_go_of_a_file_that_a_checkpoint_has_removed() {
+    const PAUSE: Duration = Duration::from_secs(16);
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(config(directory.path())).unwrap();
+    for key in 0..4 {
+        engine.put(PutRequest::new(format!("{key}"), vec![key; 1 << 20])).await.unwrap();
+    }
+    engine.checkpoint().await.unwrap();
+    let removed = format!("{} (deleted)", files(directory.path(), "checkpoint-")[0].display());
+    let is_open = || {
+        let mut descriptors = fs::read_dir("/proc/self/fd").unwrap().flatten();
+        descriptors.any(|entry| fs::read_link(entry.path()).is_ok_and(|file| file == Path::new(&removed)))
+    };
+
+    let mut pass = std::pin::pin!(engine.verify_files(PAUSE));
+    tokio::time::pause();
+    tokio::time::timeout(PAUSE / 2, &mut pass).await.unwrap_err();
+    tokio::time::resume();
+    fill(&engine, 0..1).await;
+    engine.checkpoint().await.unwrap();
+    assert!(is_open());
+    tokio::time::pause();
+    let _ = tokio::time::timeout(PAUSE * 2, &mut pass).await;
+    assert!(!is_open());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_gets_a_damaged_value_from_a_peer() {
     let (directory, shutdown) = (tempfile::tempdir().unwrap(), CancellationToken::new());
