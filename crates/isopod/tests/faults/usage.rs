@@ -13,8 +13,8 @@ const SOCKETS_SLACK: usize = 20;
 
 const EPHEMERAL_PORT_MIN: u16 = 32768;
 
-/// Readers of replayed and of new values, and the WAL's writer with and without `O_DIRECT`.
-const STORE_DESCRIPTORS_MAX: usize = 4;
+/// Readers of replayed and of new values, the WAL's writer with and without `O_DIRECT`, and the search for damage.
+const STORE_DESCRIPTORS_MAX: usize = 5;
 
 /// The names of everything of one kind.
 struct ResourceNames {
