@@ -4,9 +4,12 @@
 //! that is about to sleep checks whether the process has worked since the last release, and if so wakes a task that
 //! releases memory as soon as the process is quiet. An idle process has no timer for this.
 //!
+//! A thread that [another has replaced](isopod_files::blocking::run) as a worker joins tokio's blocking pool, where small
+//! tasks can keep it alive for good. Nobody else may use or free its pages, so a release also passes them to the others.
+//!
 //! After a burst of workloads has been deleted, the live heap returns to within a few MiB of its start. Resident memory does
 //! not, since a few surviving blocks keep each of mimalloc's 64 KiB pages.
-#![allow(unsafe_code, reason = "mimalloc's Rust crate does not export mi_collect")]
+#![allow(unsafe_code, reason = "mimalloc's Rust crate does not export these functions")]
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -31,14 +34,18 @@ const BUSY_SAMPLES_MAX: u32 = 30;
 /// On a stalled disk, each pod's steps and each request in flight can block a thread, and the workers need theirs too.
 const THREADS_MAX: usize = 4096;
 
-// SAFETY: the signature is that of mimalloc.h, and any thread may call the function at any time.
+// SAFETY: the signatures are those of mimalloc.h, and any thread may call the safe functions at any time.
 unsafe extern "C" {
     /// Frees the calling thread's empty pages. With `force`, also purges the free pages of all threads.
     safe fn mi_collect(force: bool);
+    /// Leaves the calling thread's pages to the other threads, as its exit would.
+    fn mi_thread_done();
+    /// Gives the calling thread a heap.
+    safe fn mi_thread_init();
 }
 
 thread_local! {
-    /// The number of the last release in which this worker took part.
+    /// The number of the last release in which this thread took part.
     static COLLECTED: Cell<u64> = const { Cell::new(0) };
     /// When this worker last read the CPU time.
     static SAMPLED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
@@ -63,6 +70,7 @@ pub(crate) fn runtime(workers: Option<usize>) -> std::io::Result<Runtime> {
         reclaimer.release_when_quiet().await;
         loop {
             reclaimer.release_after_burst().await;
+            abandon_idle_heaps(reclaimer.releases.load(Relaxed)).await;
         }
     });
     Ok(runtime)
@@ -144,6 +152,25 @@ fn collect_once(release: u64) {
     }
 }
 
+/// Has the idle threads of the blocking pool give up their pages. The pool wakes them in turn, so the round ends at the
+/// first thread that has taken part in this release.
+async fn abandon_idle_heaps(release: u64) {
+    let abandon = move || {
+        let is_due = COLLECTED.replace(release) < release;
+        if is_due {
+            // SAFETY: this is not the main thread, whose heap is static. The thread's exit finds a valid heap again.
+            unsafe { mi_thread_done() };
+            mi_thread_init();
+        }
+        is_due
+    };
+    for _ in 0..THREADS_MAX {
+        if !tokio::task::spawn_blocking(abandon).await.unwrap_or(false) {
+            return;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -181,6 +208,21 @@ mod tests {
         assert_eq!(releases_after(&reclaimer, 5).await, 1);
         assert_eq!(COLLECTED.get(), 1);
         assert_eq!(releases_after(&reclaimer, 1000).await, 1);
+    }
+
+    #[test]
+    fn the_pages_of_an_idle_thread_pass_to_other_threads() {
+        isopod_testkit::own_process!();
+        let runtime = Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let block = || Vec::<u8>::with_capacity(7000);
+        let (_kept, freed) = runtime.block_on(runtime.spawn_blocking(move || (block(), block()))).unwrap();
+        let address = freed.as_ptr();
+        drop(freed);
+        let is_reused =
+            || Vec::from_iter((0..1000).map(|_| block())).iter().any(|new| new.as_ptr() == address);
+        assert!(!is_reused());
+        runtime.block_on(abandon_idle_heaps(1));
+        assert!(is_reused());
     }
 
     #[tokio::test(start_paused = true)]
