@@ -134,10 +134,11 @@ impl<'a> Case<'a> {
         ask(self.cluster, &format!("-n {} {line}", self.mistake.namespace))
     }
 
-    /// A pod is refused until its namespace has the default ServiceAccount.
+    /// A pod is refused until its namespace has the default ServiceAccount, and a custom resource until its CRD is
+    /// established.
     fn apply(&self) -> Result<()> {
         let apply = || sh(self.cluster, &self.kubeconfig, "kubectl apply -f -", Some(&self.mistake.manifest));
-        until("the manifest is applied", PATIENCE_MIN, apply).map(drop)
+        until("the manifest is applied", MINUTE, apply).map(drop)
     }
 
     fn run_commands(&self) -> Result<()> {
