@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use http::{Request, Response};
 use hyper::body::Incoming;
@@ -50,12 +51,19 @@ pub(crate) fn builder(config: &kube::Config) -> Result<ClientBuilder<Service>, k
     let client = tower::service_fn(move |request: Request<Body>| lock.sending(pool.request(request)));
     let service = ServiceBuilder::new()
         .layer(config.base_uri_layer())
-        .option_layer(config.default_retry.then(|| RetryLayer::new(RetryPolicy::server_retry())))
+        .option_layer(config.default_retry.then(|| RetryLayer::new(retry_policy())))
         .option_layer(config.auth_layer()?)
         .layer(config.extra_headers_layer()?)
         .map_err(BoxError::from)
         .service(client);
     Ok(ClientBuilder::new(BoxService::new(service), config.default_namespace.clone()))
+}
+
+/// Repeats a request after 429, 503 or 504 for about 15 seconds, or as `Retry-After` says. kube-rs's own pauses add up
+/// to minutes, for which an aggregated API that is down would hold up every discovery.
+fn retry_policy() -> RetryPolicy {
+    RetryPolicy::new(Duration::from_millis(5), Duration::from_secs(2), 15, true)
+        .expect("the first pause is the shorter one")
 }
 
 /// A connection as hyper's pool needs it.
@@ -104,5 +112,23 @@ impl Write for Io {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.0).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tower::Layer;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unavailable_api_is_retried_for_seconds_and_not_minutes() {
+        let unavailable = tower::service_fn(|_: Request<Body>| async {
+            Ok::<_, BoxError>(Response::builder().status(503).body(())?)
+        });
+        let begun = tokio::time::Instant::now();
+        let service = RetryLayer::new(retry_policy()).layer(unavailable);
+        assert_eq!(service.oneshot(Request::new(Body::empty())).await.unwrap().status(), 503);
+        assert!((10..20).contains(&begun.elapsed().as_secs()), "{:?}", begun.elapsed());
     }
 }
