@@ -20,13 +20,10 @@
 //! Two outputs of v1.37 are not matched: a table shows every StorageClass that is marked as default as the default, and
 //! `PodSandboxNotReady` has only three of upstream's five messages.
 //!
-//! v1.37 has not been checked against that release's complete source or its binaries. Field names come from the
-//! released OpenAPI schemas, as `k8s-openapi` 0.29 has them. Protobuf numbers, list types, admission from files and CEL
-//! come from upstream's staging repositories of July 2026, shortly before the release. Gates, storage versions, default
-//! roles, the protobuf numbers of the last four fields, and the changes in controllers, scheduler, kubelet and
-//! validation come from the changelog and single files of a third party's copy from about the time of the release. Pod
-//! certificates, trust bundles, DeviceTaintRules and the Pods API follow the source of v1.36, which has them behind
-//! gates.
+//! v1.37's types, protobuf numbers, resources and gates are those of v1.37.3's source, except that
+//! `DRAFractionalCapacityRange` is off. Its behaviour has not been compared with upstream's binaries: the changes in
+//! controllers, scheduler, kubelet and validation come from the changelog and single source files. Pod certificates,
+//! trust bundles, DeviceTaintRules and the Pods API follow the source of v1.36, which has them behind gates.
 //!
 //! Only the changelog describes these parts of v1.37, so the texts of their errors may differ: the validation of
 //! Bindings and of image volumes in templates, the selector `spec.pool.name`, `memory.low` of QoS classes, the methods
