@@ -3,12 +3,14 @@
 //! Components keep the boundaries they would have over the network: the API server uses a `Store`, and every other
 //! component uses an API client with its own identity, which is subject to authorization.
 
+mod settings;
+mod store;
+
+use self::settings::{api_config, controller_config, node_settings, pki_config};
+use self::store::{EmbeddedStore, embedded_store, external_store};
 use crate::cluster_info::ClusterInfo;
-use crate::components::controller_manager::certificate_signer::SigningCas;
-use crate::components::controller_manager::token_signer::Signer;
 use crate::components::serving::{CONTROLLER_MANAGER, SCHEDULER};
-use crate::config::{Config, ExternalEtcd, Quota};
-use crate::flags::TokenKeys;
+use crate::config::Config;
 use crate::flags::component_args::error_of;
 use crate::high_availability::Joining;
 use crate::identities::{NodeClients, component, controller_clients};
@@ -19,20 +21,18 @@ use isopod_admin::certificates::ServedCertificates;
 use isopod_api::identity::{GROUP_MASTERS, GROUP_NODES, UserInfo};
 use isopod_api::release::Release;
 use isopod_apiserver::ApiServer;
-use isopod_apiserver::authn::ServiceAccountTokens;
-use isopod_apiserver::registry::encryption;
 use isopod_cli::tls_files::etcd_client;
 use isopod_client::{Client, Clock, Informers, SystemClock};
 use isopod_controller_manager::OwnerGraph;
 use isopod_etcd::Engine;
 use isopod_installation::admin;
 use isopod_kv::Store;
-use isopod_membership::{Member, NodeSettings, Services, SharedTokens, StaleUntil};
+use isopod_membership::{Services, SharedTokens, StaleUntil};
 use isopod_pki::Pki;
 use isopod_pki::tls::{ClientTrust, Clients, ServingCertificate, server_config_with};
 use isopod_scheduler::ResourceMetrics;
 use isopod_store_snapshot::Scheduler;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -76,182 +76,6 @@ pub(crate) struct Remainder {
     registry: Option<BoundRegistry>,
     shared_tokens: SharedTokens,
     snapshots: Option<Arc<Scheduler>>,
-}
-
-/// The names and addresses for this machine's certificates.
-fn pki_config(config: &Config) -> isopod_pki::Config {
-    let mut names = vec![config.node_name.clone()];
-    let other_addresses = [config.flags.api_vip, config.flags.advertise_address];
-    names.extend(other_addresses.iter().flatten().map(IpAddr::to_string));
-    let mut addresses = config.node_ips.clone();
-    if !config.bind_address.is_unspecified() {
-        addresses.push(config.bind_address);
-    }
-    names.extend(config.flags.node.node_external_ip.iter().map(IpAddr::to_string));
-    let registry = config.registry().filter(|address| !address.is_loopback()).map(|address| &address.host);
-    for san in config.flags.tls_san.iter().chain(registry) {
-        match san.parse::<IpAddr>() {
-            Ok(address) => addresses.push(address),
-            Err(_) => names.push(san.clone()),
-        }
-    }
-    isopod_pki::Config {
-        directory: config.data_dir.join("pki"),
-        node_name: config.node_name.clone(),
-        server_names: names,
-        node_addresses: addresses,
-        service_address: config.kubernetes_service_ip(),
-        cluster_domain: config.flags.cluster_domain.clone(),
-    }
-}
-
-/// The embedded store, which in an HA cluster is this server's etcd member.
-struct EmbeddedStore {
-    engine: Arc<Engine>,
-    member: Option<Member>,
-    joining: Option<Joining>,
-    snapshots: Arc<Scheduler>,
-}
-
-/// Opens the embedded store, and starts its snapshot service.
-async fn embedded_store(
-    config: &Config,
-    pki: &Pki,
-    parts: &mut JoinSet<Result<()>>,
-    services: &mut Services,
-    shutdown: &CancellationToken,
-) -> Result<EmbeddedStore> {
-    let quota = Quota::new(config.quota_bytes, &config.data_dir);
-    let server = config.is_clustered().then(|| crate::high_availability::server(config)).transpose()?;
-    let (engine, member) = match &server {
-        Some(server) => {
-            let settings = config.etcd(Member::settings(server, quota.bytes()))?;
-            let member = Member::open(server, settings, pki, services).await?;
-            (member.engine.clone(), Some(member))
-        }
-        None => (only_store(config, quota.bytes())?, None),
-    };
-    // Serve snapshots before waiting for quorum: if quorum is lost, this member's data is all that is left.
-    let (owner, flags) = (snapshot_owner(config), &config.flags.snapshots);
-    let snapshots =
-        isopod_snapshot_commands::serve(&config.data_dir, owner, flags, engine.clone(), parts, shutdown)?;
-    let joining = match server.zip(member.as_ref()) {
-        Some((server, member)) => {
-            Joining::wait(config, member, member.take_part(&server, pki, shutdown), parts, shutdown).await?
-        }
-        None => None,
-    };
-    quota.apply(&engine);
-    look_after_disk(&engine, shutdown);
-    serve_store_metrics(config, engine.clone(), parts, shutdown).await?;
-    Ok(EmbeddedStore { engine, member, joining, snapshots })
-}
-
-/// Opens the store of a server that is not in an HA cluster.
-fn only_store(config: &Config, quota_bytes: u64) -> Result<Arc<Engine>> {
-    let engine = isopod_etcd::open(config.etcd(isopod_etcd::Config {
-        name: config.node_name.clone(),
-        quota_bytes,
-        disk_reserve_bytes: config.disk_reserve_bytes,
-        ..isopod_etcd::Config::embedded(config.data_dir.join("etcd"))
-    })?);
-    let engine = engine.map_err(|error| error.advising("run `isopod snapshot restore`, or restore a backup"));
-    let engine = engine.context("failed to open the etcd store")?;
-    crate::high_availability::require_alone(&engine.members(), &config.data_dir)?;
-    Ok(engine)
-}
-
-/// Repairs the store's files. Once a disk that failed accepts writes, restarts the server in place, which opens the store
-/// again.
-fn look_after_disk(engine: &Arc<Engine>, shutdown: &CancellationToken) {
-    tokio::spawn(shutdown.clone().run_until_cancelled_owned(engine.clone().keep_files_intact()));
-    let reopenable = engine.wait_until_reopenable();
-    isopod_files::blocking::spawn(shutdown.clone().run_until_cancelled_owned(async move {
-        reopenable.await;
-        isopod_admin::certificates::restart("the store's disk accepts writes again");
-    }));
-}
-
-/// Serves health and metrics at the `listen-metrics-urls` of `--etcd-arg`.
-async fn serve_store_metrics(
-    config: &Config,
-    engine: Arc<Engine>,
-    parts: &mut JoinSet<Result<()>>,
-    shutdown: &CancellationToken,
-) -> Result<()> {
-    let metrics =
-        config.control_plane.etcd.metrics_listeners().await.map_err(|error| error_of("etcd", &error))?;
-    if !metrics.is_empty() {
-        let listeners = isopod_etcd::Listeners { client: Vec::new(), metrics };
-        let served = isopod_etcd::serve(engine, listeners, None, shutdown.clone());
-        parts.spawn(async move { served.await.context("failed to serve the metrics of etcd") });
-    }
-    Ok(())
-}
-
-async fn external_store(etcd: &ExternalEtcd) -> Result<Arc<dyn Store>> {
-    etcd_client(&etcd.servers, etcd.ca.as_deref(), etcd.cert.as_deref(), etcd.key.as_deref()).await
-}
-
-fn key_files(config: &Config, pki: &Pki) -> Result<TokenKeys> {
-    let verifying =
-        [vec![pki.service_account_public_key_pem.clone()], config.service_account_keys()?].concat();
-    let signing = config.signing_key()?.unwrap_or_else(|| pki.service_account_key_pem.clone());
-    Ok(TokenKeys::Files { signing, verifying })
-}
-
-fn tokens(config: &Config, keys: TokenKeys) -> Result<ServiceAccountTokens> {
-    let issuer = format!("https://kubernetes.default.svc.{}", config.flags.cluster_domain);
-    config.flags.api.service_accounts.tokens(Some(&issuer), keys)
-}
-
-fn api_config(
-    config: &Config,
-    pki: &Pki,
-    served: &ServedCertificates,
-    signer: Option<TokenKeys>,
-) -> Result<isopod_apiserver::Config> {
-    let tokens = tokens(config, signer.map_or_else(|| key_files(config, pki), Ok)?)?;
-    let mut api = config.new_api();
-    api.service_cidrs.clone_from(&config.service_cidrs);
-    api.has_stored_version = true;
-    api.hostname = Some(config.node_name.clone());
-    api.flags.clone_from(&config.published_flags);
-    api.upgrade_files = Some(isopod_lifecycle::upgrade::served_directory(&config.data_dir));
-    api.kubelet_tls = Some(served.to_kubelets.clone());
-    api.proxy_client = Some(served.proxy_client.clone());
-    api.authentication.client_ca = Some(Arc::new(ClientTrust::new(pki.client_ca.certificate_pem())?));
-    api.authentication.front_proxy_ca =
-        Some(Arc::new(ClientTrust::new(pki.front_proxy_ca.certificate_pem())?));
-    api.authentication.service_accounts = Some(Arc::new(tokens));
-    api.authentication.bootstrap_tokens = true;
-    // `--encryption-provider-config` replaces the generated file.
-    if config.flags.api.encryption_provider_config.is_none() {
-        let file = config.data_dir.join("pki/encryption-config.yaml");
-        let own = encryption::parse(&pki.encryption_config).with_context(|| {
-            format!(
-                "{} is invalid (correct it, or restore it from a backup: only its keys decrypt the Secrets)",
-                file.display()
-            )
-        })?;
-        api.encryption = Some(Arc::new(config.flags.api.follow(own, &file)));
-    }
-    config.configure_api(&mut api)?;
-    Ok(api)
-}
-
-/// The settings published to the cluster's nodes.
-fn node_settings(config: &Config, pki: &Pki) -> NodeSettings {
-    NodeSettings {
-        client_ca: pki.client_ca.certificate_pem().to_owned(),
-        serving_ca: pki.serving_ca.certificate_pem().to_owned(),
-        cluster_cidr: config.cluster_cidrs.clone(),
-        service_cluster_ip_range: config.service_cidrs.clone(),
-        cluster_domain: config.flags.cluster_domain.clone(),
-        cluster_dns: config.dns_service_ip(),
-        kubernetes_version: Some(Release::current()),
-        images: isopod_membership::ImageSettings::default(),
-    }
 }
 
 /// Runs a leader-elected component, and rejoins the election whenever it loses its lease.
@@ -583,26 +407,6 @@ impl ControlPlane {
     }
 }
 
-fn controller_config(config: &Config, pki: &Pki) -> Result<isopod_controller_manager::Config> {
-    let signer = Signer::new(tokens(config, key_files(config, pki)?)?);
-    let fixed =
-        |ca: &Arc<isopod_pki::Authority>| Some(Arc::new(isopod_pki::reload::Reloading::fixed(ca.clone())));
-    let signing_cas = SigningCas {
-        client: fixed(&pki.client_ca),
-        kubelet_client: fixed(&pki.client_ca),
-        kubelet_serving: fixed(&pki.serving_ca),
-    };
-    let names = isopod_pki::apiserver_identity(&pki_config(config));
-    let addresses = names.addresses.iter().map(IpAddr::to_string);
-    Ok(isopod_controller_manager::Config {
-        root_ca: Some(pki.serving_ca.certificate_pem().to_owned().into()),
-        token_signer: Some(Arc::new(signer)),
-        certificate_signer: Some(Arc::new(signing_cas)),
-        api_server_hosts: names.dns_names.into_iter().chain(addresses).collect(),
-        ..config.controller_manager()?
-    })
-}
-
 /// Writes the administrator's kubeconfig.
 fn write_kubeconfig(config: &Config, pki: &Pki) -> Result<()> {
     let text = isopod_pki::kubeconfig(
@@ -615,16 +419,4 @@ fn write_kubeconfig(config: &Config, pki: &Pki) -> Result<()> {
     let written = config.flags.kubeconfig.write(&config.kubeconfig, &text);
     written.with_context(|| format!("failed to write {}", config.kubeconfig.display()))?;
     admin::remember_kubeconfig(&config.data_dir, &config.kubeconfig)
-}
-
-/// What a snapshot records about this server.
-fn snapshot_owner(config: &Config) -> isopod_store_snapshot::Owner {
-    isopod_store_snapshot::Owner {
-        node: config.node_name.clone(),
-        pki: config.data_dir.join("pki"),
-        clustered: config.is_clustered(),
-        settings: crate::high_availability::settings(config),
-        flags: config.explicit_flags.clone(),
-        encryption_provider_config: config.flags.api.encryption_provider_config.clone(),
-    }
 }
