@@ -4,7 +4,6 @@
 //! address only while it can serve writes, and the election needs no port and no authentication of its own, as VRRP
 //! would. The controllers' leader election is not used, because it takes many seconds to fail over.
 
-mod connections;
 mod election;
 
 use std::io::ErrorKind;
@@ -121,16 +120,12 @@ impl VirtualIpLease {
 
 /// The address on this machine. Dropping it ends the remaining connections, and removes the address.
 struct Attachment {
-    address: IpAddr,
     link: Link,
     renewals: u64,
 }
 
 impl Drop for Attachment {
     fn drop(&mut self) {
-        if let Err(error) = connections::end_at(self.address) {
-            warn!(%error, "failed to end the connections to the API's virtual IP");
-        }
         match self.link.remove() {
             Ok(()) => info!("released the API's virtual IP"),
             Err(error) => {
@@ -261,12 +256,12 @@ impl VirtualIp {
 
     /// Adds the address, or renews its lifetime.
     fn attach(&self, attachment: &mut Option<Attachment>) -> Result<(), Error> {
-        let Attachment { link, renewals, .. } = match attachment {
+        let Attachment { link, renewals } = match attachment {
             Some(attachment) => attachment,
             None => {
                 let link = Link::open(self.address, self.node_ip)?;
                 info!(address = %self.address, interface = link.name, "taking over the API's virtual IP");
-                attachment.insert(Attachment { address: self.address, link, renewals: 0 })
+                attachment.insert(Attachment { link, renewals: 0 })
             }
         };
         link.add()?;

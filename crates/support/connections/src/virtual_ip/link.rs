@@ -1,6 +1,6 @@
 //! The network interface that carries the virtual IP.
 //!
-//! The calls are synchronous, so that a drop can release the address; each takes microseconds.
+//! The calls are synchronous, so that a drop can release the address; none waits for the network.
 
 use std::io;
 use std::net::IpAddr;
@@ -13,8 +13,9 @@ use nix::sys::socket::{
     socket,
 };
 
+use crate::addresses::socket_address;
 use crate::virtual_ip::packets::{self, Mac, Rank};
-use crate::virtual_ip::{Error, failed};
+use crate::virtual_ip::{Error, connections, failed};
 
 /// An address of this machine, with the name of its interface.
 type InterfaceNet = (String, IpNet);
@@ -69,8 +70,11 @@ impl Link {
         added.map_err(failed(format!("add the address to {}", self.name)))
     }
 
-    /// Removes the address; it may be gone already.
+    /// Ends this process's connections at the address, and removes the address; it may be gone already.
     pub fn remove(&self) -> Result<(), Error> {
+        if let Err(error) = connections::end_at(self.address) {
+            tracing::warn!(%error, address = %self.address, "failed to end the connections to a virtual IP");
+        }
         match self.request(&packets::remove_request(self.index(), self.address)) {
             Err(error) if matches!(error.raw_os_error(), Some(libc::EADDRNOTAVAIL | libc::ENODEV)) => Ok(()),
             removed => removed.map_err(failed(format!("remove the address from {}", self.name))),
@@ -114,8 +118,7 @@ impl Link {
 }
 
 fn ip(address: &SockaddrStorage) -> Option<IpAddr> {
-    let ipv4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-    ipv4.or_else(|| Some(IpAddr::V6(address.as_sockaddr_in6()?.ip())))
+    Some(socket_address(address)?.ip())
 }
 
 /// The interface whose subnet contains `address`. A node IP without a subnet, as from DHCPv6, says nothing about which

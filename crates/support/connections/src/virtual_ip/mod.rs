@@ -4,6 +4,7 @@
 //! interface. A [`Responder`] answers for one that was not, whose packets the node only forwards.
 #![warn(missing_docs)]
 
+mod connections;
 mod link;
 mod packets;
 mod responder;

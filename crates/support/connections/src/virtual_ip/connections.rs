@@ -12,7 +12,9 @@ use std::net::{IpAddr, Shutdown, TcpStream};
 use std::os::fd::{AsRawFd, FromRawFd, RawFd};
 
 use nix::libc;
-use nix::sys::socket::{SockaddrStorage, getsockname};
+use nix::sys::socket::getsockname;
+
+use crate::addresses::socket_address;
 
 /// Shuts down the connected sockets whose local address is `address`. Their owners read the end of the stream.
 pub(super) fn end_at(address: IpAddr) -> io::Result<()> {
@@ -30,9 +32,7 @@ pub(super) fn end_at(address: IpAddr) -> io::Result<()> {
 }
 
 fn local_ip(descriptor: RawFd) -> Option<IpAddr> {
-    let address: SockaddrStorage = getsockname(descriptor).ok()?;
-    let ipv4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-    ipv4.or_else(|| Some(address.as_sockaddr_in6()?.ip().to_canonical()))
+    Some(socket_address(&getsockname(descriptor).ok()?)?.ip().to_canonical())
 }
 
 fn duplicate(descriptor: RawFd) -> Option<TcpStream> {
