@@ -109,7 +109,12 @@ fn endpoints_match(service: &Service, pods: &[&Pod], world: &World) -> Verdict {
         let (ip, node, ready) = (pod.status().pod_ip(), pod.spec().node_name(), publishes || is_ready(pod));
         ports.into_iter().map(move |port| format!("{} {ip} {node} {port} ready={ready}", pod.uid()))
     });
-    let found = addresses(endpoints.unwrap_or_default()).into_iter().map(|(address, port, ready)| {
+    let found = addresses(endpoints.unwrap_or_default());
+    // Addresses that a user has written stay until the Service has a pod.
+    if pods.is_empty() && found.iter().all(|(address, ..)| address.target_ref().kind() != "Pod") {
+        return Ok(());
+    }
+    let found = found.into_iter().map(|(address, port, ready)| {
         let (uid, node) = (address.target_ref().uid(), address.node_name().unwrap_or_default());
         format!("{uid} {} {node} {port} ready={ready}", address.ip())
     });

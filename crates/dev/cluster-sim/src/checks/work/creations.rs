@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use isopod_api::Value;
+use isopod_api::kind::ApiObject;
 use isopod_api::view::View;
 use isopod_api::view::core::Pod;
+use isopod_rules::pod::condition;
 
 use super::budget::Budgets;
 use crate::checks::liveness::outlook::is_evicted_in_time;
@@ -25,6 +27,18 @@ pub(super) struct Creations {
     largest: BTreeMap<String, f64>,
     /// The removed workloads by UID. A controller's cache may still show them.
     removed: BTreeMap<String, Value>,
+    /// The number of preempted pods without a replacement, by the UID of their owner.
+    preempted: BTreeMap<String, u32>,
+}
+
+impl Creations {
+    /// Whether a new pod names its node and replaces a preempted one. As upstream, such a pod takes the room back before the
+    /// preemptor is bound, so the scheduler's back-off sets the pace.
+    fn returns_after_preemption(&mut self, pod: &Pod) -> bool {
+        let left = pod.controller_uid().and_then(|owner| self.preempted.get_mut(owner));
+        let left = left.filter(|left| **left > 0 && !pod.spec().node_name().is_empty());
+        left.map(|left| *left -= 1).is_some()
+    }
 }
 
 impl Check for Creations {
@@ -43,10 +57,20 @@ impl Check for Creations {
             return Ok(());
         }
         let Occurrence::Write(write) = occurrence else { return Ok(()) };
+        if let Some((Some(old), Some(new))) = write.of::<Pod>()
+            && let Some(owner) = new.controller_uid()
+            && is_preempted(new)
+            && !is_preempted(old)
+        {
+            *self.preempted.entry(owner.to_owned()).or_default() += 1;
+        }
         if write.old.is_some() || !matches!(write.kind, "Pod" | "ReplicaSet" | "ControllerRevision" | "Job") {
             return Ok(());
         }
         let object = write.object();
+        if write.kind == "Pod" && self.returns_after_preemption(Pod::of(object)) {
+            return Ok(());
+        }
         let removed = object.metadata().controller().and_then(|owner| self.removed.get(owner.uid()));
         let Some(owner) = world.objects.controller_of(object).or(removed) else { return Ok(()) };
         let (slot, size) = match (write.kind, kind_of(owner)) {
@@ -77,6 +101,10 @@ impl Check for Creations {
             )
         })
     }
+}
+
+fn is_preempted(pod: &Pod) -> bool {
+    condition(pod, "DisruptionTarget").is_some_and(|it| it.reason() == "PreemptionByScheduler")
 }
 
 /// How many pods of an owner may be failing independently.
