@@ -42,8 +42,11 @@ impl Check for ServiceEndpoints {
                 let pods: Vec<_> =
                     selected.filter(|pod| !is_terminal(pod) && !pod.status().pod_ip().is_empty()).collect();
                 slices_match(service, &pods, world)?;
-                endpoints_match(service, &pods, world)?;
-                details::judge(service, world)?;
+                details::judge_slices(service, world)?;
+                if !pods.is_empty() || !has_addresses_by_hand(service, world) {
+                    endpoints_match(service, &pods, world)?;
+                    details::judge_endpoints(service, world)?;
+                }
             }
             mirror_matches(service, world)?;
             let has_own = slices_of(service, ENDPOINT_SLICE_CONTROLLER, world).any(|slice| {
@@ -99,6 +102,13 @@ fn slices_match(service: &Service, pods: &[&Pod], world: &World) -> Verdict {
     })
 }
 
+/// Such Endpoints are the user's until the Service has a pod.
+fn has_addresses_by_hand(service: &Service, world: &World) -> bool {
+    let endpoints = world.objects.get::<Endpoints>(service.namespace(), service.name());
+    let all = addresses(endpoints.unwrap_or_default());
+    !all.is_empty() && all.iter().all(|(address, ..)| address.target_ref().kind() != "Pod")
+}
+
 fn endpoints_match(service: &Service, pods: &[&Pod], world: &World) -> Verdict {
     let endpoints = world.objects.get::<Endpoints>(service.namespace(), service.name());
     require(endpoints.is_some(), "service-has-endpoints", || describe(service.json()))?;
@@ -109,12 +119,7 @@ fn endpoints_match(service: &Service, pods: &[&Pod], world: &World) -> Verdict {
         let (ip, node, ready) = (pod.status().pod_ip(), pod.spec().node_name(), publishes || is_ready(pod));
         ports.into_iter().map(move |port| format!("{} {ip} {node} {port} ready={ready}", pod.uid()))
     });
-    let found = addresses(endpoints.unwrap_or_default());
-    // Addresses that a user has written stay until the Service has a pod.
-    if pods.is_empty() && found.iter().all(|(address, ..)| address.target_ref().kind() != "Pod") {
-        return Ok(());
-    }
-    let found = found.into_iter().map(|(address, port, ready)| {
+    let found = addresses(endpoints.unwrap_or_default()).into_iter().map(|(address, port, ready)| {
         let (uid, node) = (address.target_ref().uid(), address.node_name().unwrap_or_default());
         format!("{uid} {} {node} {port} ready={ready}", address.ip())
     });

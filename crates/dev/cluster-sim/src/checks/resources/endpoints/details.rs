@@ -17,13 +17,18 @@ const HEADLESS: &str = "service.kubernetes.io/headless";
 const TOPOLOGY_MODES: [&str; 2] =
     ["service.kubernetes.io/topology-mode", "service.kubernetes.io/topology-aware-hints"];
 
-/// Judges a Service whose slices and Endpoints list the right pods.
-pub(super) fn judge(service: &Service, world: &World) -> Verdict {
+/// Judges a Service whose Endpoints list the right pods.
+pub(super) fn judge_endpoints(service: &Service, world: &World) -> Verdict {
     let endpoints = world.objects.get::<Endpoints>(service.namespace(), service.name()).unwrap_or_default();
     has_labels(service, endpoints.metadata())?;
     for (address, ..) in addresses(endpoints) {
         has_hostname(service, address.target_ref().name(), address.hostname(), world)?;
     }
+    Ok(())
+}
+
+/// Judges a Service whose slices list the right pods.
+pub(super) fn judge_slices(service: &Service, world: &World) -> Verdict {
     for slice in slices_of(service, ENDPOINT_SLICE_CONTROLLER, world) {
         has_labels(service, slice.metadata())?;
         has_app_protocols(service, slice)?;
