@@ -39,11 +39,12 @@ impl Check for ServiceEndpoints {
             if let Some(selector) = service_selector(service) {
                 let near = objects.all::<Pod>().filter(|pod| pod.namespace() == service.namespace());
                 let selected = near.filter(|pod| includes(pod.metadata().labels(), selector));
-                let pods: Vec<_> =
-                    selected.filter(|pod| !is_terminal(pod) && !pod.status().pod_ip().is_empty()).collect();
+                let mut pods: Vec<_> = selected.filter(|pod| !is_terminal(pod)).collect();
+                let are_users = pods.is_empty() && has_addresses_by_hand(service, world);
+                pods.retain(|pod| !pod.status().pod_ip().is_empty());
                 slices_match(service, &pods, world)?;
                 details::judge_slices(service, world)?;
-                if !pods.is_empty() || !has_addresses_by_hand(service, world) {
+                if !are_users {
                     endpoints_match(service, &pods, world)?;
                     details::judge_endpoints(service, world)?;
                 }
@@ -106,7 +107,8 @@ fn slices_match(service: &Service, pods: &[&Pod], world: &World) -> Verdict {
 fn has_addresses_by_hand(service: &Service, world: &World) -> bool {
     let endpoints = world.objects.get::<Endpoints>(service.namespace(), service.name());
     let all = addresses(endpoints.unwrap_or_default());
-    !all.is_empty() && all.iter().all(|(address, ..)| address.target_ref().kind() != "Pod")
+    all.iter().any(|(.., is_ready)| *is_ready)
+        && all.iter().all(|(address, ..)| address.target_ref().kind() != "Pod")
 }
 
 fn endpoints_match(service: &Service, pods: &[&Pod], world: &World) -> Verdict {

@@ -32,7 +32,7 @@ pub(super) struct Creations {
 }
 
 impl Creations {
-    /// Whether a new pod names its node and replaces a preempted one. As upstream, such a pod takes the room back before the
+    /// Whether a new pod names its node and replaces a preempted one. Such a pod takes the room back before the
     /// preemptor is bound, so the scheduler's back-off sets the pace.
     fn returns_after_preemption(&mut self, pod: &Pod) -> bool {
         let left = pod.controller_uid().and_then(|owner| self.preempted.get_mut(owner));
