@@ -26,8 +26,8 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 const RETRY_LOGGED: Duration = Duration::from_secs(1);
 /// Patches for one report. A writer that keeps changing the status causes a new report through the watch.
 const PATCHES_MAX: usize = 3;
-/// How long the watch gets to show a pod's final deletion.
-const DELETE_AGAIN_AFTER: Duration = Duration::from_secs(30);
+/// How long the watch gets to show a write.
+const CHECK_AFTER: Duration = Duration::from_secs(30);
 
 /// Status fields that the control plane writes. The kubelet's copy of them may be stale.
 const FOREIGN: [&str; 5] = [
@@ -56,7 +56,7 @@ pub(crate) async fn run(
     shared: Arc<PodShared>,
     mut reports: watch::Receiver<Option<Report>>,
 ) {
-    let mut writer = Writer { client, pods, shared, stored: StoredStatus::default(), deleted_after: None };
+    let mut writer = Writer::new(client, pods, shared);
     while writer.wait(&mut reports).await {
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
         loop {
@@ -84,18 +84,33 @@ struct Writer {
     stored: StoredStatus,
     /// The newest resource version that was known when the final deletion was accepted.
     deleted_after: Option<u64>,
+    /// The watch has not shown the last patch in time, so `stored` must be read from the API server.
+    is_in_doubt: bool,
 }
 
 impl Writer {
+    fn new(client: Client, pods: Arc<Pods>, shared: Arc<PodShared>) -> Self {
+        Self {
+            client,
+            pods,
+            shared,
+            stored: StoredStatus::default(),
+            deleted_after: None,
+            is_in_doubt: false,
+        }
+    }
+
     /// Waits until there is something to write. Returns false once the sender is dropped.
     async fn wait(&mut self, reports: &mut watch::Receiver<Option<Report>>) -> bool {
         let has_grace = self.shared.pod().metadata().deletion_grace_period_seconds() != Some(0);
-        if self.deleted_after.is_none() || !has_grace {
+        let is_deletion_unseen = self.deleted_after.is_some() && has_grace;
+        if !is_deletion_unseen && !self.stored.is_ahead_of_watch() {
             return reports.changed().await.is_ok();
         }
-        // If a restore of the store undoes the deletion before the watch has shown it, the watch shows neither.
-        let Ok(changed) = tokio::time::timeout(DELETE_AGAIN_AFTER, reports.changed()).await else {
-            self.deleted_after = None;
+        // If a restore of the store undoes a write before the watch has shown it, the watch shows neither.
+        let Ok(changed) = tokio::time::timeout(CHECK_AFTER, reports.changed()).await else {
+            self.deleted_after.take_if(|_| is_deletion_unseen);
+            self.is_in_doubt = true;
             return true;
         };
         changed.is_ok()
@@ -115,6 +130,13 @@ impl Writer {
         if self.deleted_after.is_some_and(|version| watched < previous || (watched > version && has_grace)) {
             self.deleted_after = None;
         }
+        if self.is_in_doubt
+            && self.stored.is_ahead_of_watch()
+            && let Some(current) = api.get_opt(&name).await?.filter(|current| current.uid() == uid)
+        {
+            self.stored.written(&current);
+        }
+        self.is_in_doubt = false;
         // The response may show another writer's change that the watch has not delivered yet.
         for _ in 0..PATCHES_MAX {
             let diff = difference(&self.stored.status, &report.status);
@@ -326,13 +348,7 @@ mod tests {
             )
         });
         let shared = Arc::new(PodShared::new(Arc::default(), false));
-        let mut writer = Writer {
-            client: Client::new(service, "default"),
-            pods: Arc::new(Pods::new()),
-            shared: shared.clone(),
-            stored: StoredStatus::default(),
-            deleted_after: None,
-        };
+        let mut writer = Writer::new(Client::new(service, "default"), Arc::new(Pods::new()), shared.clone());
         // The deletion, another report, a finalizer keeps the pod, and two restores.
         for (version, grace, wanted) in
             [("5", 30_i64, 1), ("5", 30, 1), ("9", 0, 1), ("7", 30, 2), ("12", 30, 3)]
@@ -348,5 +364,42 @@ mod tests {
         assert!(writer.wait(&mut reports).await);
         writer.write(&Report { finished: true, ..Report::default() }).await.unwrap();
         assert_eq!(requests.load(Ordering::Relaxed), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_status_is_sent_again_after_a_restore_that_the_watch_does_not_show() {
+        let pod = |version: &str, phase: &str| {
+            json!({"metadata": {"namespace": "n", "name": "p", "uid": "1", "resourceVersion": version},
+                "status": {"phase": phase}})
+        };
+        let (running, succeeded) = (pod("5", "Running"), pod("9", "Succeeded"));
+        // The methods of the requests, and the stored pod.
+        let server = Arc::new(parking_lot::Mutex::new((Vec::new(), running.clone())));
+        let (state, patched) = (server.clone(), succeeded.clone());
+        let service = tower::service_fn(move |request: http::Request<kube::client::Body>| {
+            let (methods, stored) = &mut *state.lock();
+            methods.push(request.method().to_string());
+            if request.method() == http::Method::PATCH {
+                *stored = patched.clone();
+            }
+            let body = kube::client::Body::from(serde_json::to_vec(stored).unwrap());
+            std::future::ready(http::Response::builder().body(body))
+        });
+        let shared = Arc::new(PodShared::new(Arc::new(Pod::from_json(running.clone())), false));
+        let report = Report { status: status(json!({"phase": "Succeeded"})), finished: false };
+        let (reports, received) = watch::channel(None);
+        tokio::spawn(run(Client::new(service, "default"), Arc::new(Pods::new()), shared.clone(), received));
+        let requests_within = async |time: Duration| {
+            tokio::time::sleep(time).await;
+            std::mem::take(&mut server.lock().0)
+        };
+        reports.send_replace(Some(report.clone()));
+        assert_eq!(requests_within(CHECK_AFTER / 2).await, ["PATCH"]);
+        assert_eq!(requests_within(CHECK_AFTER).await, ["GET"], "the watch only lags");
+        server.lock().1 = running;
+        assert_eq!(requests_within(CHECK_AFTER).await, ["GET", "PATCH"]);
+        shared.change(|desired| desired.pod = Arc::new(Pod::from_json(succeeded)));
+        reports.send_replace(Some(report));
+        assert!(requests_within(CHECK_AFTER * 10).await.is_empty());
     }
 }

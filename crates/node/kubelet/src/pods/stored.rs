@@ -24,13 +24,18 @@ impl StoredStatus {
     pub(super) fn watched(&mut self, pod: &Pod) {
         let version = version_of(pod);
         let is_same_pod = pod.uid() == self.uid;
-        if !is_same_pod || !(self.watched..=self.version).contains(&version) {
+        if !is_same_pod || !(self.watched..self.version).contains(&version) {
             self.written(pod);
         }
         self.watched = version;
     }
 
-    /// Takes the response to a write.
+    /// Whether the watch has yet to show the last write.
+    pub(super) fn is_ahead_of_watch(&self) -> bool {
+        self.version > self.watched
+    }
+
+    /// Takes a response of the API server.
     pub(super) fn written(&mut self, pod: &Pod) {
         self.uid = pod.uid().to_owned();
         let status = pod.status().clone();
@@ -67,7 +72,7 @@ mod tests {
         for (uid, version, message, wanted) in [
             ("a", "8", "created", "own"),
             ("a", "9", "overwritten", "own"),
-            ("a", "11", "own", "own"),
+            ("a", "11", "same version in a restored store", "same version in a restored store"),
             ("a", "12", "foreign", "foreign"),
             ("a", "9", "restored", "restored"),
             ("b", "9", "another mirror pod", "another mirror pod"),
