@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use isopod_api::{Value, json};
 use isopod_fixtures::{Builder, merged};
+use jiff::Timestamp;
 
 use crate::checks::{Check, Verdict};
 use crate::script::{Fault, Setup};
@@ -15,6 +16,8 @@ use crate::world::{
 /// A check with its world. A step that returns a string returns the name of the broken rule, or nothing.
 pub(super) struct Scene<C: ?Sized> {
     pub(super) world: World,
+    /// How long before a change its request was sent.
+    pub(super) request_time: Duration,
     pub(super) check: C,
 }
 
@@ -40,6 +43,7 @@ pub(super) fn request(resource: &str) -> Arc<Request> {
     let (resource, namespace) = (resource.to_owned(), "d".to_owned());
     Arc::new(Request {
         sender: controller("some-controller"),
+        sent: Timestamp::MIN,
         verb: Verb::Create,
         resource,
         subresource: String::new(),
@@ -66,7 +70,7 @@ fn rule(verdict: Verdict) -> String {
 
 impl<C: Check> Scene<C> {
     pub(super) fn new(check: C) -> Self {
-        Self { check, world: World::new(Setup::default()) }
+        Self { check, world: World::new(Setup::default()), request_time: Duration::ZERO }
     }
 
     /// A cluster with objects that the check has not seen written.
@@ -144,7 +148,8 @@ impl<C: Check + ?Sized> Scene<C> {
         let meta = new.as_ref().or(old.as_ref()).unwrap().metadata();
         let [resource, subresource, namespace, name] =
             ["", subresource, meta.namespace(), meta.name()].map(str::to_owned);
-        let request = Some(Arc::new(Request { sender, verb, resource, subresource, namespace, name }));
+        let sent = self.world.now - self.request_time;
+        let request = Some(Arc::new(Request { sender, sent, verb, resource, subresource, namespace, name }));
         self.record(&Occurrence::Write(Write { revision: 0, request, kind, resource: "", old, new }))
     }
 

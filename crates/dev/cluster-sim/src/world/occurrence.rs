@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use isopod_api::Value;
 use isopod_api::kind::BuiltInKind;
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::Sender;
@@ -36,6 +37,8 @@ pub enum Occurrence {
 pub struct Request {
     /// Who sent it.
     pub sender: Sender,
+    /// When it left the sender.
+    pub sent: Timestamp,
     /// What it does.
     pub verb: Verb,
     /// The resource, such as `pods`. Empty for discovery.

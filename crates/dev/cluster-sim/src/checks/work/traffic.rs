@@ -52,7 +52,7 @@ impl Traffic {
     }
 
     fn request(&mut self, request: &Request, status: u16, world: &World) -> Verdict {
-        let Request { sender, verb, resource, subresource, namespace, name } = request;
+        let Request { sender, verb, resource, subresource, namespace, name, .. } = request;
         let per_second = if !world.faults.is_empty() || matches!(resource.as_str(), "" | "events" | "leases")
         {
             POLLS_PER_SECOND

@@ -95,10 +95,10 @@ mod tests {
     fn restarted_controller_may_miss_only_a_creation_that_was_under_way() {
         let set = workload("ReplicaSet", "a", json!({"replicas": 1}));
         let [first, second] = ["p", "q"].map(|name| owned(&set, pod(name, json!({}))));
-        for (seconds, expected) in [(0, "ok"), (1, "replicaset-creates-above-size")] {
+        for (request_time, expected) in [(2, "ok"), (0, "replicaset-creates-above-size")] {
             let mut trial = Trial::of::<Sizes>(&[&set]);
             let crash = Fault::Crash { of: Component::ControllerManager(0), lasts: Span::default() };
-            trial.begin(crash.clone()).end(crash).wait(seconds);
+            trial.begin(crash.clone()).end(crash).wait(1).with_request_time(request_time);
             assert_eq!(trial.by("replicaset-controller").put(&first), "ok");
             assert_eq!(trial.put(&second), expected);
         }

@@ -199,13 +199,12 @@ impl<'w> Sight<'w> {
         })
     }
 
-    /// Whether a crashed process may have sent the write, and its successor may have listed before it was stored.
+    /// Whether a crashed process sent the write, and its successor may have listed before it was stored.
     fn is_posthumous(&self, version: &Version) -> bool {
-        // The way to the server, and from there to the store.
-        let under_way = self.world.setup.latency.0 * 2;
+        let Some(request) = &version.request else { return false };
         self.world.history.ended_faults().any(|(fault, restart)| match fault {
-            Fault::Crash { of: Component::ControllerManager(_), lasts } => {
-                restart <= version.since && version.since <= restart - lasts.0 + under_way
+            Fault::Crash { of, .. } if *of == request.sender.component => {
+                (request.sent..=version.since).contains(&restart)
             }
             _ => false,
         })

@@ -70,6 +70,11 @@ impl Trial {
         self
     }
 
+    pub(super) fn with_request_time(&mut self, seconds: u64) -> &mut Self {
+        self.scene.request_time = Duration::from_secs(seconds);
+        self
+    }
+
     pub(super) fn wait(&mut self, seconds: u64) -> &mut Self {
         self.scene.world.now += Duration::from_secs(seconds);
         self

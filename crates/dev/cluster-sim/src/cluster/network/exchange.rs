@@ -14,6 +14,7 @@ use isopod_api::{Value, json};
 use isopod_apiserver::net::in_process::Service;
 use isopod_apiserver::request_info::RequestInfo;
 use isopod_apiserver::{Body, BoxError};
+use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
@@ -66,22 +67,29 @@ impl Caller {
     }
 
     async fn exchange(self: Arc<Self>, parts: Parts, body: Bytes) -> Result<Response, BoxError> {
+        let sent = crate::isolation::now();
         self.travel().await?;
         let server = self.network.server_of(self.sender.component);
         let server = server.ok_or(io::Error::from(io::ErrorKind::ConnectionRefused))?;
         let served = tokio::select! {
             biased;
             () = server.life.cancelled() => None,
-            served = self.serve(&server, parts, body) => served,
+            served = self.serve(&server, sent, parts, body) => served,
         };
         self.travel().await?;
         Ok(served.ok_or(io::Error::from(io::ErrorKind::ConnectionReset))?)
     }
 
     /// The response, unless the connection breaks.
-    async fn serve(self: &Arc<Self>, server: &Server, parts: Parts, body: Bytes) -> Option<Response> {
+    async fn serve(
+        self: &Arc<Self>,
+        server: &Server,
+        sent: Timestamp,
+        parts: Parts,
+        body: Bytes,
+    ) -> Option<Response> {
         let info = RequestInfo::parse(&parts.method, parts.uri.path(), parts.uri.query());
-        let request = Arc::new(describe(self.sender.clone(), &info));
+        let request = Arc::new(describe(self.sender.clone(), sent, &info));
         let can_conflict = || requires_version(request.verb, &parts, &body);
         let serving = Component::ApiServer(server.number);
         let caught = self.network.traps.catch(&request, serving, can_conflict);
@@ -160,7 +168,7 @@ async fn delay(caught: Option<&Caught>, time: Span) {
     }
 }
 
-fn describe(sender: Sender, info: &RequestInfo) -> Request {
+fn describe(sender: Sender, sent: Timestamp, info: &RequestInfo) -> Request {
     let verb = match info.verb.as_str() {
         "list" => Verb::List,
         "watch" => Verb::Watch,
@@ -173,6 +181,7 @@ fn describe(sender: Sender, info: &RequestInfo) -> Request {
     };
     Request {
         sender,
+        sent,
         verb,
         resource: info.resource.clone(),
         subresource: info.subresource.clone(),

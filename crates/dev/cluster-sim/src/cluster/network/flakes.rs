@@ -22,7 +22,7 @@ impl Attempts {
     }
 
     fn is_first(&self, request: &Request) -> bool {
-        let Request { sender, verb, resource, subresource, namespace, name } = request;
+        let Request { sender, verb, resource, subresource, namespace, name, .. } = request;
         let path = [resource, subresource, namespace, name].map(String::clone);
         self.0.lock().insert((sender.clone(), *verb, path))
     }
@@ -82,7 +82,8 @@ mod tests {
         let is_first = |name: &str| {
             let [resource, subresource, namespace] = Default::default();
             let (sender, verb, name) = (Component::User.into(), Verb::Patch, name.to_owned());
-            attempts.is_first(&Request { sender, verb, resource, subresource, namespace, name })
+            let sent = jiff::Timestamp::MIN;
+            attempts.is_first(&Request { sender, sent, verb, resource, subresource, namespace, name })
         };
         assert_eq!(["a", "a", "b"].map(is_first), [true, false, true]);
         attempts.forget(Component::User);

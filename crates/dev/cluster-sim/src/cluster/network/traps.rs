@@ -102,8 +102,9 @@ mod tests {
         let traps = Arc::new(Traps::default());
         let catch = |verb, resource: &str| {
             let [subresource, namespace, name] = Default::default();
-            let sender = Component::User.into();
-            let request = Request { sender, verb, resource: resource.into(), subresource, namespace, name };
+            let (sender, sent) = (Component::User.into(), jiff::Timestamp::MIN);
+            let request =
+                Request { sender, sent, verb, resource: resource.into(), subresource, namespace, name };
             traps.catch(&request, Component::ApiServer(0), || false)
         };
         let (all, healed) = (RequestFilter::default(), CancellationToken::new());
