@@ -277,7 +277,8 @@ pub(crate) fn register_eviction(context: &Context) -> Option<Running> {
         let changed = match change {
             Change::Added(node) => !no_execute(node).is_empty(),
             Change::Updated { old, new } => no_execute(old) != no_execute(new),
-            Change::Deleted(_) => false,
+            // Cancels the scheduled evictions, which must not apply to the next Node of that name.
+            Change::Deleted(_) => true,
         };
         if changed {
             for pod in on_node.by_index(BY_NODE, change.object().name()) {
