@@ -46,7 +46,7 @@ fn control_plane(flags: &[&str]) -> Result<Cluster> {
 /// Waits until the output of `isopod status` has the text.
 pub(crate) fn wait_for_status(cluster: &Cluster, want: &str) -> Result<()> {
     until(want, MINUTE, || {
-        let status = cluster.isopod(&["status"], &[])?;
+        let status = cluster.isopod(&["status"], &["--timeout-seconds=20"])?;
         ensure!(status.contains(want), "{status}");
         Ok(())
     })

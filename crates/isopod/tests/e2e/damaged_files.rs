@@ -203,7 +203,8 @@ impl Site {
 
     fn status_names(&self, file: &str) -> bool {
         let is_problem = |line: &str| line.starts_with("problem") && line.contains(file);
-        run(&mut self.isopod("status"), None).is_ok_and(|status| status.out.lines().any(is_problem))
+        run(self.isopod("status").arg("--timeout-seconds=20"), None)
+            .is_ok_and(|status| status.out.lines().any(is_problem))
     }
 
     /// The regular files in the wanted rows. It fails for a file that the table lacks.

@@ -112,7 +112,8 @@ fn a_node_with_another_directory_at_a_shared_path_gets_no_pod_of_its_volumes() -
     run_ok(machine.isopod("cluster node exec a agent-2 -- sh -c").arg(copy))?;
     until("the copy is reported", LIMIT, || {
         let status = isopod_testkit::run(
-            &mut machine.isopod("cluster node exec a server-1 -- /opt/isopod/isopod status"),
+            &mut machine
+                .isopod("cluster node exec a server-1 -- /opt/isopod/isopod status --timeout-seconds=20"),
             None,
         )?;
         ensure!(status.out.contains("node agent-2 has pods with volumes in /mnt/nfs"), "{status:?}");

@@ -37,7 +37,7 @@ fn no_volume_is_created_or_counts_as_deleted_while_the_disk_is_not_mounted() -> 
         ensure!(events.contains("is not mounted at"), "{events}");
         Ok(())
     })?;
-    let status = run(&mut it.cluster.isopod_command(&["status"], &[]), None)?;
+    let status = run(&mut it.cluster.isopod_command(&["status"], &["--timeout-seconds=20"]), None)?;
     let problem = format!("on node {}, the disk of", it.server);
     ensure!(!status.ok && status.out.contains(&problem) && !status.out.contains("has lost"), "{status:?}");
     it.refuses(&format!("backup restore latest --lost-volumes --dry-run {REPOSITORY}"), "is not mounted at")?;

@@ -105,19 +105,22 @@ fn a_path_that_is_missing_unmounted_or_reserved_gets_an_event_and_no_volume() ->
         "get events -n shop --field-selector involvedObject.name=slow-0",
         "is not mounted at /mnt/slow",
     )?;
-    it.refuses("status", "is not mounted at /mnt/slow")?;
+    it.refuses("status --timeout-seconds 20", "is not mounted at /mnt/slow")?;
     ensure!(shell(&it, "ls -A /mnt/slow")?.is_empty());
     shell(&it, "disk slow")?;
     ensure!(it.exec("shop/slow-0", "cat /data/file")?.trim() == "rows");
 
     // A copy takes the disk's place under the running pod, and later the old disk comes back.
     shell(&it, "mkdir new; cp -a slow/pvc-* new; umount -l /mnt/slow; mount --bind new /mnt/slow")?;
-    it.refuses("status", "a pod still writes to the directory that was at /mnt/slow/pvc-")?;
+    it.refuses(
+        "status --timeout-seconds 20",
+        "a pod still writes to the directory that was at /mnt/slow/pvc-",
+    )?;
     it.kubectl("delete pod -n shop slow-0")?;
     it.exec("shop/slow-0", "echo later >> /data/file")?;
-    ensure!(!it.isopod("status")?.out.contains("still writes"));
+    ensure!(!it.isopod("status --timeout-seconds 20")?.out.contains("still writes"));
     shell(&it, "umount -l /mnt/slow; disk slow")?;
-    it.refuses("status", "has the disk that a later one has replaced")
+    it.refuses("status --timeout-seconds 20", "has the disk that a later one has replaced")
 }
 
 #[test]
@@ -251,7 +254,7 @@ fn a_shared_volume_is_on_all_nodes_is_backed_up_once_and_outlives_a_node() -> Re
 
     let volume = it.kubectl("get pvc -n shop files -o jsonpath={.spec.volumeName}")?;
     shell(&it, &format!("rm -r nfs/{volume}"))?;
-    it.refuses("status", "shop/files has lost its data")?;
+    it.refuses("status --timeout-seconds 20", "shop/files has lost its data")?;
     it.must(&format!("backup restore latest --lost-volumes {REPOSITORY}"))?;
     until("a new pod has the restored files", TIMEOUT, || it.verify("shop/web-1", &files))?;
     let elsewhere = format!("backup restore latest --data-dir {} {REPOSITORY}", it.path("test").display());

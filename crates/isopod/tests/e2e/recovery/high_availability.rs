@@ -136,7 +136,7 @@ fn raise_corruption_alarm(server: &Machine, member: &str) -> Result<()> {
 /// Waits until the status of a server has a problem with this text.
 fn wait_for_problem(server: &Machine, text: &str) -> Result<()> {
     until("the status has the problem", TIMEOUT, || {
-        let status = server.try_run("isopod status")?;
+        let status = server.try_run(STATUS)?;
         ensure!(!status.ok && status.out.contains(text), "{status:?}");
         Ok(())
     })
@@ -155,7 +155,7 @@ fn the_advice_for_a_cut_off_or_diverged_server_keeps_the_other_servers_writes() 
     let refused = third.try_run("isopod member remove node-1")?;
     ensure!(!refused.ok && refused.err.contains("if this server is cut off, use another"), "{refused:?}");
     wait_for_problem(&first, "(node-3): start them or repair their network")?;
-    ensure!(first.try_run("isopod status")?.out.contains("2 of 3 healthy, quorum"));
+    ensure!(first.try_run(STATUS)?.out.contains("2 of 3 healthy, quorum"));
     first.run("kubectl create configmap meanwhile")?;
     lan.set_connected(&third.host, true)?;
     check_all_members_serve([&first, &second, &third])?;

@@ -18,7 +18,7 @@ fn thirteen_months_ago() -> Timestamp {
 /// Waits until `isopod status` on the agent fails with a text.
 pub(super) fn wait_for_status_error(agent: &Agent, text: &str) -> Result<()> {
     until(text, TIMEOUT, || {
-        let status = run(&mut agent.isopod("status"), None)?;
+        let status = run(agent.isopod("status").arg("--timeout-seconds=20"), None)?;
         ensure!(!status.ok && status.out.contains(text), "{status:?}");
         Ok(())
     })
@@ -79,7 +79,8 @@ fn a_cluster_recovers_after_thirteen_months_offline() -> Result<()> {
     agent.launch(&["--server", &servers[1].url(), "--token", node_token(&servers[1])?.trim()])?;
     run_pod(|arguments| servers[0].kubectl(arguments), "new", "node-4")?;
     ensure!(servers[0].kubectl(&["exec", "old", "--", "cat", "/tmp/data"])? == "kept\n");
-    until("the agent is healthy", TIMEOUT, || run_ok(&mut agent.isopod("status"))).map(drop)
+    until("the agent is healthy", TIMEOUT, || run_ok(agent.isopod("status").arg("--timeout-seconds=20")))
+        .map(drop)
 }
 
 #[test]
@@ -101,13 +102,13 @@ fn startup_replaces_certificates_issued_with_a_wrong_clock() -> Result<()> {
         // kubectl also checks the dates of the CA.
         cluster.launch()?;
         cluster.wait_ready()?;
-        until("the server is healthy", TIMEOUT, || cluster.isopod(&["status"], &[]))?;
+        until("the server is healthy", TIMEOUT, || cluster.isopod(&["status"], &["--timeout-seconds=20"]))?;
 
         reissue::server(&config.directory, SystemClock.now() - 350 * DAY)?;
         let status = run(&mut cluster.isopod_command(&["status"], &[]), None)?;
         ensure!(!status.ok && status.out.contains("then run `isopod certificate renew`"), "{status:?}");
         cluster.isopod(&["certificate"], &["renew"])?;
-        until("the remedy works", TIMEOUT, || cluster.isopod(&["status"], &[]))?;
+        until("the remedy works", TIMEOUT, || cluster.isopod(&["status"], &["--timeout-seconds=20"]))?;
     }
     Ok(())
 }
@@ -117,7 +118,7 @@ fn an_agent_refuses_a_token_of_another_cluster() -> Result<()> {
     sandbox!();
     let mut cluster = cluster()?;
     let mut agent = agents::join(&mut cluster, "node-2")?;
-    until("the agent is healthy", TIMEOUT, || run_ok(&mut agent.isopod("status")))?;
+    until("the agent is healthy", TIMEOUT, || run_ok(agent.isopod("status").arg("--timeout-seconds=20")))?;
     let mut other = Server::new(&mut cluster, "other")?;
     other.launch(&["--disable-agent"])?;
     other.wait_ready()?;
@@ -143,6 +144,8 @@ fn an_agent_refuses_a_token_of_another_cluster() -> Result<()> {
     mark_lost(&cluster, "node-2")?;
     let token = cluster.isopod(&["token"], &["create", "--node"])?;
     agent.launch(&["--server", &own, "--token", token.trim()])?;
-    until("the agent is healthy again", TIMEOUT, || run_ok(&mut agent.isopod("status")))?;
+    until("the agent is healthy again", TIMEOUT, || {
+        run_ok(agent.isopod("status").arg("--timeout-seconds=20"))
+    })?;
     run_pod(|arguments| cluster.kubectl(arguments), "p", "node-2")
 }

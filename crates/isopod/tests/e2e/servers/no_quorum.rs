@@ -101,7 +101,7 @@ fn a_majority_from_before_a_restore_forms_no_second_cluster_unnoticed() -> Resul
     first.wait_for_write("restored")?;
     cluster.lan.set_connected(&first.host, true)?;
     second.wait_for_members("node-1=restored node-2=healthy node-3=healthy")?;
-    let status = run(&mut second.isopod("status"), None)?;
+    let status = run(second.isopod("status").arg("--timeout-seconds=20"), None)?;
     ensure!(!status.ok && status.out.contains("node-1 was restored from a snapshot"), "{}", status.out);
     second.wait_for_write("still-running")?;
 
