@@ -26,6 +26,7 @@ use tokio::net::TcpStream;
 
 use crate::ca_proof::ProofKey;
 use crate::error::{Context, Error, refused};
+use crate::failover::{self, PATIENCE};
 use crate::server_url::{self, DEFAULT_PORT, NO_RESPONSE};
 use crate::shared_secret::{JoinToken, Joiner};
 use crate::token::Token;
@@ -60,7 +61,9 @@ impl Join {
         let protocols = vec![key.protocol(), b"http/1.1".to_vec()];
         let mut tls = pinned_config(Pin::Proof(key, joiner));
         tls.alpn_protocols = protocols;
-        let connected = tokio::time::timeout(TIME_MAX, connect(&self.server, Arc::new(tls))).await;
+        let tls = Arc::new(tls);
+        let connecting = failover::repeat(PATIENCE, || connect(&self.server, tls.clone()));
+        let connected = tokio::time::timeout(TIME_MAX, connecting).await;
         let (_, stream) = connected.context(NO_RESPONSE)??;
         let authority = stream.get_ref().1.peer_certificates().and_then(|chain| chain.get(1));
         Ok(Token::new(authority.context("the server presented no CA")?, id, secret))
@@ -182,6 +185,15 @@ async fn send(
     tls: Arc<ClientConfig>,
     token: Option<&Token>,
 ) -> Result<(http::StatusCode, Bytes), Error> {
+    failover::repeat(PATIENCE, || send_once(server, path, tls.clone(), token)).await
+}
+
+async fn send_once(
+    server: &str,
+    path: &str,
+    tls: Arc<ClientConfig>,
+    token: Option<&Token>,
+) -> Result<(http::StatusCode, Bytes), Error> {
     let (host, stream) = connect(server, tls).await?;
     let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let (mut sender, connection) = isopod_connections::liveness::dispatch::guard(sender, connection);
@@ -232,6 +244,26 @@ async fn ask(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_request_on_a_silent_or_closed_connection_is_repeated_on_a_new_one() {
+        use tokio::io::AsyncWriteExt as _;
+        let token =
+            Token::new(&CertificateDer::from(b"ca".to_vec()), "abcdef".into(), "0123456789abcdef".into());
+        for is_silent in [false, true] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let url = format!("https://{}", listener.local_addr().unwrap());
+            let server = tokio::spawn(async move {
+                let first = is_silent.then_some(listener.accept().await.unwrap());
+                let (mut second, _) = listener.accept().await.unwrap();
+                second.write_all(b"not TLS").await.unwrap();
+                (first, second, listener)
+            });
+            let error = get(&url, &token, "/").await.unwrap_err().report();
+            assert!(error.contains("is not an API server"), "{error}");
+            server.await.unwrap();
+        }
+    }
 
     #[test]
     fn a_proof_holds_only_for_its_ca_and_token() {

@@ -4,8 +4,9 @@
 //! The rest is standard TLS bootstrapping: a CSR, auto-approved for the token's group and signed by the controllers.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, TryFutureExt as _};
 use isopod_api::view::core::ConfigMap;
 use isopod_client::Servers;
 use isopod_client::node_certificate::{self, Purpose};
@@ -14,6 +15,7 @@ use rand::seq::IndexedRandom;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Context, Error};
+use crate::failover;
 use crate::join_request::{self, Join};
 use crate::node_settings::{NAME, NAMESPACE, NodeSettings};
 use crate::shared_secret::Joiner;
@@ -142,7 +144,9 @@ pub(crate) async fn certify(
     config.auth_info.token = Some(token.bearer().into());
     let client = Servers::new(config)?.client();
     let identity = Identity::client(&format!("system:node:{}", joined.node), Some("system:nodes"));
-    let leaf = node_certificate::request_replacement(&client, Purpose::Client, &identity, previous).await?;
+    let request = || node_certificate::request_replacement(&client, Purpose::Client, &identity, previous);
+    // An approval can take a minute, and this client notices a silent server itself.
+    let leaf = failover::repeat(Duration::MAX, || request().err_into()).await?;
     node_certificate::keep(&kubelet_dir.join(node_certificate::CLIENT_FILE), &leaf)?;
     // Written last, since it marks the join as complete.
     joined.write(data_dir)

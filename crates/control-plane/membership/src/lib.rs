@@ -16,6 +16,7 @@ mod ca_proof;
 mod deleted_nodes;
 mod deletion_record;
 mod error;
+mod failover;
 mod follow;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzz;
