@@ -96,10 +96,14 @@ impl KeptLogs {
         pod: &Pod,
         exists: impl Fn(&str) -> bool + Send + Sync + 'static,
     ) {
-        let path = self.config.pod_dir(pod.uid()).join(RECORD);
+        let directory = self.config.pod_dir(pod.uid());
+        let path = directory.join(RECORD);
         if !self.is_enabled() || path.exists() {
             return;
         }
+        // The setup of the volumes, which may come later, also creates it and reports a failure. The task below must
+        // not, since it can outlive the pod.
+        let _ = fs::DirBuilder::new().recursive(true).mode(0o750).create(directory);
         let (client, mut record) = (client.clone(), Record::of(pod, None, self.clock.now()));
         let shared = self.identities.of(pod);
         isopod_files::blocking::spawn(async move {
@@ -345,6 +349,24 @@ mod tests {
         assert_eq!(pod.record.namespace_uid.as_deref(), Some("7"));
         assert_eq!(fs::read_to_string(directory.join("app/0.log")).unwrap(), "line\n");
         assert!(kept.get("shop", "../shop/1").is_none());
+    }
+
+    #[tokio::test]
+    async fn a_pod_whose_sandbox_comes_before_its_volumes_is_recorded_with_its_cronjob() {
+        let root = tempfile::tempdir().unwrap();
+        let kept = node(root.path());
+        let service = tower::service_fn(async |_: http::Request<kube::client::Body>| {
+            let identity =
+                r#"{"podUid": "2", "namespaceUid": "7", "jobOwner": {"kind": "CronJob", "name": "c"}}"#;
+            Ok::<_, io::Error>(http::Response::new(kube::client::Body::from(identity.as_bytes().to_vec())))
+        });
+        let pod =
+            Pod::from_json(isopod_api::json!({"metadata": {"name": "job", "namespace": "shop", "uid": "2"}}));
+        // The task owns the closure, so the channel closes when the task ends.
+        let (running, mut ended) = tokio::sync::mpsc::channel::<()>(1);
+        kept.prepare(&Client::new(service, "default"), &pod, move |_| !running.is_closed());
+        ended.recv().await;
+        assert!(kept.record(&pod).belongs_to("CronJob", "c"));
     }
 
     #[test]
